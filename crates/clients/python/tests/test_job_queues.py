@@ -115,3 +115,26 @@ def test_a_key_that_cannot_change_queues_can_repeat_its_create(proxy, proxied, n
         queue.create(retention=60)
     with pytest.raises(AuthError):
         queue.create(retention=120)
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+@pytest.mark.parametrize("order", [1, -1])
+def test_services_with_and_without_jobs_make_the_same_create(proxy, proxied, name, fifo, order):
+    proxy.respond = lambda each: (403, b"") if each.method == "PATCH" else each.forward()
+    with Client(proxy.url) as other:
+        queues = [proxied.message_queue(name), other.message_queue(name)]
+        queues[0].declare("job")(lambda: None)
+        for queue in queues[::order]:
+            queue.create(fifo=fifo, limits=Limits(max_in_flight=2))
+            with pytest.raises(AuthError):
+                queue.create(fifo=fifo, limits=Limits(max_in_flight=3))
+    assert summary(queues[0]) == (DEFAULTS if order == 1 else (4 * DAY, False, None))
+
+
+def test_the_defaults_can_be_declined_or_asked_for(client, name):
+    declined, asked = client.message_queue(name), client.message_queue(f"{name}-asked")
+    job = declined.declare("job")(lambda: None)
+    declined.create(job_defaults=False)
+    job.send()
+    asked.create(job_defaults=True)
+    assert (summary(declined), summary(asked)) == ((4 * DAY, False, None), DEFAULTS)

@@ -85,6 +85,34 @@ def test_only_a_404_of_the_broker_is_final(proxy, proxied, name):
     assert queue.take(1)[0].data == 7
 
 
+def replace_404(request):
+    status, body = request.forward()
+    return status, b"<html>" if status == 404 else body
+
+
+def test_queues_are_created_behind_a_proxy_that_replaces_404s(proxy, proxied, name, tmp_path):
+    proxy.respond = replace_404
+    queue = proxied.message_queue(name)
+    with pytest.raises(laneway.NotFoundError):
+        queue.info()
+    queue.create()
+    queue.send(1)
+    assert (
+        proxied.message_queue(f"{name}-jobs").declare("job")(lambda: None).send().status()["state"] == "ready"
+    )
+    with Site(proxy.url, tmp_path) as site:
+        site.task("echo").delay(1)
+        assert site.counts()["visible"] == 1
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 4])
+@pytest.mark.parametrize(("path", "forward"), [("/", replace_404), ("/api/", Request.forward)])
+def test_a_reload_is_not_taken_for_a_replaced_404(proxy, proxied, name, count, path, forward):
+    pages = [(404, b"<html>")] * count
+    proxy.respond = lambda each: pages.pop() if pages and each.path.startswith(path) else forward(each)
+    assert proxied.kv(name).incr("sum", 1, forever=True).value == 1
+
+
 def test_an_address_that_never_led_to_a_broker_ends_a_worker(proxy, proxied, name, monkeypatch):
     monkeypatch.setattr("laneway._connections._MISROUTED_SECONDS_MAX", 0.1)
     proxy.respond = lambda _: (404, b"")

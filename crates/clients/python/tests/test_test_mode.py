@@ -138,3 +138,18 @@ def test_options_that_the_broker_would_reject_fail_at_the_sender(laneway_inline)
             with pytest.raises(ValueError, match=next(iter(options))):
                 job.options(**options).send()
         assert job.send().result() is None
+
+
+@pytest.mark.parametrize("mode", [inline, record])
+def test_create_needs_no_broker(proxied, queue, mode):
+    with mode():
+        queue.create(dead_letter_queue="dead", limits=laneway.Limits(rate=laneway.Rate(1, per=1)))
+        proxied.lane_queue("orders").create(retry_delay=1)
+        proxied.topic("events").create()
+        with pytest.raises(ValueError, match="needs dead_letter_queue"):
+            queue.create(max_receives=1)
+
+
+def test_create_reaches_a_test_broker(queue, laneway_inline, laneway_broker):
+    queue.create(retention=60)
+    assert queue.info()["retention"] == 60

@@ -4,6 +4,7 @@ import type { Socket } from 'node:net';
 
 import type { CaFile } from './ca-file.js';
 import { Exchange, type Response } from './exchange.js';
+import { untraced } from './tracing.js';
 import { Pool, buildConnector } from './undici.js';
 
 const RESPONSE_BYTES_MAX = 256 << 20;
@@ -85,7 +86,7 @@ export class Endpoint {
   }
 
   /** Learns where the address leads. Returns whether the request has not reached a broker, and a retry may. */
-  observe({ status, text, cluster, asksToAvoid, closes }: Response, isOptional: boolean): boolean {
+  observe({ status, text, cluster, asksToAvoid, closes }: Response, isFinal: boolean): boolean {
     const code = status < 300 ? '' : brokerCode(text);
     if (code !== undefined || cluster !== undefined) {
       this.isCluster = cluster !== undefined;
@@ -95,7 +96,7 @@ export class Endpoint {
       else if (asksToAvoid && !closes) this.renew(ADVISED_RENEWAL_MS);
     } else if (status === 502 || status === 503) {
       this.renew();
-    } else if (MISROUTED_STATUSES.includes(status) && !isOptional) {
+    } else if (MISROUTED_STATUSES.includes(status) && !isFinal) {
       this.renew();
       this.#misroutedSince ??= performance.now();
       return this.isCluster !== undefined || performance.now() - this.#misroutedSince < MISROUTED_MS_MAX;
@@ -105,7 +106,7 @@ export class Endpoint {
 
   /** Sends one probe. It is abandoned after a timeout. */
   startProbe(pool: Pool): Exchange {
-    const exchange = new Exchange(pool, { method: 'GET', path: `${this.basePath}/livez` });
+    const exchange = untraced(() => new Exchange(pool, { method: 'GET', path: `${this.basePath}/livez` }));
     const timer = setTimeout(exchange.abandon, PROBE_TIMEOUT_MS).unref();
     void exchange.response.catch(() => this.reloadCa()).then(() => clearTimeout(timer));
     return exchange;
@@ -170,6 +171,14 @@ export class Endpoint {
 
 export function healthOf({ status, asksToAvoid }: Response): Health {
   return asksToAvoid || (status >= 502 && status <= 504) || status === 507 ? 'unhealthy' : 'up';
+}
+
+export function isFromBroker({ status, text, cluster }: Response): boolean {
+  return status < 300 || (cluster ?? brokerCode(text)) !== undefined;
+}
+
+export function is404Page(response: Response): boolean {
+  return response.status === 404 && !isFromBroker(response);
 }
 
 /** Every release gives its errors a code, which is text. */

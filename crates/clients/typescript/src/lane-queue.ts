@@ -120,6 +120,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
       retentionEnabled: completedRetentionSeconds ? true : undefined,
       completedRetentionSeconds,
     };
+    if (!this.transport.hasBroker) return;
     await this.transport.call('POST /api/v1/configure', { body: { queue: this.name, mode: 'merge', options } });
     const { retryDelayMs: retryBackoffMs, leaseExpiryLimit, onExhausted } = settings;
     if ((retryBackoffMs ?? leaseExpiryLimit ?? onExhausted) === undefined) return;

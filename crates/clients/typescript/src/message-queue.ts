@@ -65,6 +65,8 @@ export interface MessageQueueSettings {
   fairGroups?: boolean;
   /** Encrypts the bodies that are sent from now on. The nodes need an encryption key. */
   encryptionEnabled?: boolean;
+  /** Whether a new queue gets the defaults for jobs. Without it, that depends on whether any is declared. */
+  jobDefaults?: boolean;
 }
 
 export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]> {
@@ -208,7 +210,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
    * Creates the queue, or changes the given settings of an existing one. `fifo` cannot change.
    *
    * If jobs are declared for it, a new queue keeps them for 14 days, and then makes them dead letters. Without a
-   * `deadLetterQueue` it also gets 10 attempts, a backoff and the queue `<name>-dead`.
+   * `deadLetterQueue` it also gets 10 attempts, a backoff and the queue `<name>-dead`. `jobDefaults` overrides that.
    *
    * ```js
    * const reports = client.messageQueue('reports');
@@ -230,11 +232,13 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       'deadLetterOnRetention',
       'encryptionEnabled',
       'fairGroups',
+      'jobDefaults',
     ]);
     const { fifo, deadLetterQueue, maxReceives, retryDelayMs, retentionMs, contentBasedDeduplication } = settings;
     if (maxReceives !== undefined && !deadLetterQueue) throw invalid('maxReceives needs a deadLetterQueue');
     const { limits, onExhausted, deadLetterOnExpiry, encryptionEnabled } = settings;
     if (deadLetterOnExpiry && !deadLetterQueue) throw invalid('deadLetterOnExpiry needs a deadLetterQueue');
+    if (!this.transport.hasBroker) return;
     const existing = await this.info().catch((error: unknown) => {
       if (error instanceof NotFoundError) return undefined;
       throw error;
@@ -263,7 +267,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     if (body.deadLetterOnRetention) body.redrive ??= existing?.redrive ?? undefined;
     const create = (name: string, request: QueueRequest): Promise<boolean> => this.#createOrMatch(name, type, request);
     const hasJobs = this.#jobs.jobs.size + this.#jobs.foreign.size > 0;
-    const needsDefaults = hasJobs && !existing;
+    const needsDefaults = (settings.jobDefaults ?? hasJobs) && !existing;
     // A dead letter keeps its age, so its queue gets the longest retention.
     if (deadLetterQueue) await create(deadLetterQueue, { retention: RETENTION_SECONDS_MAX });
     await setLimits(this.transport, limits, this.warnOnce, async (withBurst) => {
@@ -273,9 +277,14 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       try {
         await this.transport.call('PATCH /v1/queues/{id}', { parameter: this.name, body });
       } catch (error) {
-        // A key that may only create queues can still repeat the call that filled in the defaults.
-        const mayMatch = isForbidden(error) && hasJobs && existing?.redrive;
-        if (!(mayMatch && (await createWithDefaults(create, this.name, body)))) throw error;
+        if (!isForbidden(error)) throw error;
+        // A key that may only create queues can still repeat a call that got the defaults.
+        const info = await this.info();
+        body.retention ??= info.retention;
+        body.retry ??= info.retry ?? undefined;
+        body.redrive ??= info.redrive ?? undefined;
+        body.deadLetterOnRetention ??= info.deadLetterOnRetention || undefined;
+        if (!(await create(this.name, body))) throw error;
       }
     });
   }

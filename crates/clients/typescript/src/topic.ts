@@ -62,6 +62,7 @@ export class Topic<T = unknown> {
   /** Creates the topic, or changes the given setting of an existing one. */
   async create(settings: { contentBasedDeduplication?: boolean } = {}): Promise<void> {
     checkOptions("a topic's create", settings, ['contentBasedDeduplication']);
+    if (!this.#transport.hasBroker) return;
     try {
       await this.#transport.call('POST /v1/topics', { body: { name: this.name, ...settings } });
     } catch (error) {

@@ -34,6 +34,13 @@ export function withTraceparent<V>(attributes: Record<string, V> | undefined): R
     : attributes;
 }
 
+/** Instrumented libraries make no spans during the call. The key is that of `suppressTracing` in the SDK. */
+export function untraced<T>(call: () => T): T {
+  if (!api) return call();
+  const key = api.createContextKey('OpenTelemetry SDK Context Key SUPPRESS_TRACING');
+  return api.context.with(api.context.active().setValue(key, true), call);
+}
+
 /** Calls the handler, in a span of the sender's trace if the message has one. */
 export function callTraced(handler: Handler, message: Message): unknown {
   const parent = api && parseTraceparent(message.attributes.traceparent);

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { CaFile } from './ca-file.js';
 import type { Codec } from './codec.js';
-import { Endpoint, healthOf } from './endpoint.js';
+import { Endpoint, healthOf, is404Page, isFromBroker } from './endpoint.js';
 import {
   LanewayError,
   NotFoundError,
@@ -18,6 +18,7 @@ import { Exchange, type Response } from './exchange.js';
 import { Failover } from './failover.js';
 import { Semaphore } from './semaphore.js';
 import { testMode } from './testing/switches.js';
+import { untraced } from './tracing.js';
 import type { Routes } from './wire.js';
 
 const BACKOFF_FIRST_MS = 25;
@@ -30,6 +31,8 @@ const CALLS_MAX = 128;
 const CONNECT_FAILURE = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 /** A client works without these, so a proxy may hide them. */
 const OPTIONAL_ROUTES = new Set<keyof Routes>(['GET /health', 'GET /v1/routing', 'GET /api/v1/cluster/features']);
+/** An idle worker repeats these for ever, so HTTP instrumentation makes no spans of them. */
+const UNTRACED_ROUTE = /\/(receive|pop|routing)\b/;
 const NO_BROKER_REMEDY = 'start a broker with `laneway dev`, or set LANEWAY_URL to the address of one';
 const TLS_FAILURE = /CERT|^UNABLE_TO_|^ERR_SSL_WRONG_VERSION/;
 
@@ -129,6 +132,11 @@ export class Transport {
     return this.#nodes.length;
   }
 
+  /** False in a test mode that has none, where there is nothing to create. */
+  get hasBroker(): boolean {
+    return !testMode.standIn || testMode.redirect !== undefined;
+  }
+
   /** Whether a retry may reach another node. */
   get canFailOver(): boolean {
     return this.#nodes.length > 1 || this.#nodes[0]?.isCluster === true;
@@ -192,10 +200,16 @@ export class Transport {
     const node = request.node ?? this.pick();
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
-      const response = await this.#fetch(node, route, request, limitMs);
+      let response = await this.#fetch(node, route, request, limitMs);
+      let isFinal = OPTIONAL_ROUTES.has(route);
+      if (!isFinal && is404Page(response) && (await this.#proxyReplaces404(node, request.signal))) {
+        // The first page may have come from a reload that has just ended.
+        response = await this.#fetch(node, route, request, limitMs);
+        isFinal = response.status === 404;
+      }
       const { status, text, isText } = response;
       const endpoint = this.#nodes[node] as Endpoint;
-      if (!testMode.redirect && endpoint.observe(response, OPTIONAL_ROUTES.has(route)))
+      if (!testMode.redirect && endpoint.observe(response, isFinal))
         throw new UnavailableError(`the response of ${endpoint.origin} with status ${status} is not a broker's`, {
           code: 'misrouted',
           status,
@@ -300,6 +314,13 @@ export class Transport {
     await Promise.all(this.#nodes.map((node) => node.close()));
   }
 
+  /** Whether the address leads to a broker now, and a 404 of that broker does not arrive as it was sent. */
+  async #proxyReplaces404(node: number, signal: AbortSignal | undefined): Promise<boolean> {
+    const check = (route: string, test: (response: Response) => boolean): Promise<boolean> =>
+      this.#fetch(node, route as keyof Routes, { signal }, this.#attemptMs).then(test, () => false);
+    return (await check('GET /v1/routing', isFromBroker)) && check('GET /v1/routing/none', is404Page);
+  }
+
   async #fetch<R extends keyof Routes>(
     index: number,
     route: R,
@@ -313,12 +334,14 @@ export class Transport {
     // A spread would make a new shape for each request.
     const headers = Object.assign({}, this.#headers, request.headers);
     if (testMode.redirect) delete headers.authorization;
-    const exchange = new Exchange(pool, {
+    const options = {
       method,
       path: basePath + pathOf(template, request.parameter) + (request.query ? queryString(request.query) : ''),
       headers,
       body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
-    });
+    };
+    const start = (): Exchange => new Exchange(pool, options);
+    const exchange = UNTRACED_ROUTE.test(route) ? untraced(start) : start();
     // A test that is redirected must not probe the real nodes.
     const failover = testMode.redirect ? undefined : this.#failover;
     const inFlight = {

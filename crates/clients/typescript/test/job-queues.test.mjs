@@ -67,3 +67,26 @@ test('a key that cannot change queues can repeat its create', async (t) => {
   await queue.create({ retentionMs: 60_000 });
   await assert.rejects(queue.create({ retentionMs: 120_000 }), { status: 403 });
 });
+
+test('services with and without jobs make the same create', async (t) => {
+  const isChange = ({ path, body }) => path !== '/v1/queues' && body;
+  const proxy = await startProxy(t, (request) => (isChange(request) ? { status: 403, body: {} } : undefined));
+  for (const withJobs of [0, 1]) {
+    const queues = [0, 1].map(() => connect(t, { urls: proxy.url }).messageQueue(`equal-${withJobs}`));
+    queues[withJobs].declare('job');
+    for (const queue of queues) {
+      await queue.create({ limits: { maxInFlight: 2 } });
+      await assert.rejects(queue.create({ limits: { maxInFlight: 3 } }), { status: 403 });
+    }
+  }
+});
+
+test('the defaults can be declined or asked for', async (t) => {
+  const [declined, asked] = ['declined', 'asked'].map((name) => connect(t).messageQueue(name));
+  const job = declined.declare('job');
+  await declined.create({ jobDefaults: false });
+  await job.send();
+  await asked.create({ jobDefaults: true });
+  assert.deepEqual(await summary(declined), [4 * DAY, false, undefined]);
+  assert.deepEqual(await summary(asked), [14 * DAY, true, 10]);
+});

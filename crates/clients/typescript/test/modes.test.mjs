@@ -125,4 +125,14 @@ test("a test broker takes over the application's own client", async (t) => {
   const stock = queue.job('stock', async () => (await client.kv('shop').get('stock')).value);
   assert.equal(await (await stock.send()).result(), 3);
   await assert.rejects(queue.info(), { code: 'queue_not_found' });
+  await queue.create({ retentionMs: 60_000 });
+  assert.equal((await queue.info()).retention, 60);
+});
+
+test('create needs no broker', async (t) => {
+  const { client, queue } = await application(t, inline());
+  await queue.create({ deadLetterQueue: 'dead', limits: { rate: { count: 1, perSeconds: 1 } } });
+  await client.laneQueue('orders').create({ retryDelayMs: 1000 });
+  await client.topic('events').create();
+  await assert.rejects(queue.create({ maxReceives: 1 }), { code: 'invalid_argument' });
 });

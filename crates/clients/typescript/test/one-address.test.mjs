@@ -45,6 +45,18 @@ test('only a 404 of the broker is final', async (t) => {
   await assert.rejects(client.messageQueue('missing').send(1), { code: 'queue_not_found' });
 });
 
+test('a proxy that replaces 404s lets queues be created, and can reload', async (t) => {
+  let pages = 0;
+  const revive = (key, value) => (key === '' && value.error ? 'a page' : value);
+  const proxy = await startProxy(t, () => (pages-- > 0 ? { status: 404, body: 'a page' } : { revive }));
+  const client = connect(t, { urls: proxy.url });
+  const queue = client.messageQueue('replaced');
+  await assert.rejects(queue.info(), { code: 'http_404' });
+  await queue.create();
+  await client.messageQueue('replaced-jobs').declare('job').send();
+  for (pages of [1, 2, 3, 4]) assert.equal((await queue.info()).name, 'replaced');
+});
+
 test('waits end behind a proxy that ends every long poll', async (t) => {
   const isLong = ({ path, body }) => /(waitTime=|"waitMs":)[1-9]/.test(path + body);
   const proxy = await startProxy(t, (request) => isLong(request) && { status: 504, body: 'timeout' });

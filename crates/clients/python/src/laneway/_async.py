@@ -115,6 +115,8 @@ class MessageQueueSettings(TypedDict, total=False):
     """Lets a standard queue take a `group` without a limit. Groups take turns."""
     encryption_enabled: bool
     """Encrypts the bodies that are sent from now on. The nodes need an encryption key."""
+    job_defaults: bool
+    """Whether a new queue gets the defaults for jobs. Without it, that depends on whether any is declared."""
 
 
 class AsyncClient:
@@ -431,6 +433,8 @@ class AsyncLaneQueue(BaseLaneQueue):
             "completedRetentionSeconds": _durations.whole_seconds(settings.get("completed_retention")),
             "retentionEnabled": True if "completed_retention" in settings else None,
         }
+        if not self._transport.has_broker:
+            return
         given = {name: value for name, value in options.items() if value is not None}
         body = {"queue": self.name, "mode": "merge", "options": given}
         await self._transport.call("POST", "/api/v1/configure", body)
@@ -701,6 +705,8 @@ class AsyncMessageQueue(BaseMessageQueue):
             raise ValueError("max_receives needs dead_letter_queue")
         if settings.get("dead_letter_on_expiry") and "dead_letter_queue" not in settings:
             raise ValueError("dead_letter_on_expiry needs dead_letter_queue")
+        if not self._transport.has_broker:
+            return
         try:
             existing: Mapping[str, Any] = await self.info()
         except NotFoundError:
@@ -722,7 +728,7 @@ class AsyncMessageQueue(BaseMessageQueue):
         async def write(with_burst: bool) -> None:
             if limits and not with_burst:
                 body["limits"] = _jobs.encode_limits(limits, with_burst)
-            if has_jobs and not existing:
+            if settings.get("job_defaults", has_jobs) and not existing:
                 is_created = await _job_queues.create(self, fifo, body)
             else:
                 is_created = await self._create_or_match(fifo, body)
@@ -731,9 +737,8 @@ class AsyncMessageQueue(BaseMessageQueue):
             try:
                 await self._transport.call("PATCH", self._path, body)
             except LanewayError as error:
-                # A key that may only create queues can still repeat the call that filled in the defaults.
-                may_match = error.status == 403 and has_jobs and existing.get("redrive")
-                if not (may_match and await _job_queues.create(self, fifo, body)):
+                # A key that may only create queues can still repeat a call that got the defaults.
+                if error.status != 403 or not await _job_queues.matches(self, fifo, body):
                     raise
 
         await _jobs.set_limits(self._transport, self.name, limits, write)

@@ -35,6 +35,7 @@ _NOT_OPTIONS = {"queue", "type", "body", "payload", "attributes", "headers", "gr
 
 class Redirect:
     is_in_memory = False
+    has_broker = True
 
     def __init__(self, url: str) -> None:
         self._settings = Settings(url, "", "", 10, 60)
@@ -104,6 +105,7 @@ class InMemoryBroker:
 
     def __init__(self, outer: StandIn | None, runs_jobs: bool, raises: bool) -> None:
         self._redirect: StandIn | None = outer._redirect if isinstance(outer, InMemoryBroker) else outer
+        self.has_broker = self._redirect is not None
         self._runs_jobs, self._raises = runs_jobs, raises
         self.sent: list[SentMessage] = []
         self._jobs: dict[str, Job] = {}

@@ -46,6 +46,14 @@ async def create(queue: AsyncMessageQueue, fifo: bool, given: wire.QueueRequest)
     return await queue._create_or_match(fifo, settings)
 
 
+async def matches(queue: AsyncMessageQueue, fifo: bool, given: wire.QueueRequest) -> bool:
+    """Whether the queue has these settings, apart from those that `create` may have filled in."""
+    info: Mapping[str, Any] = await queue.info()
+    names = "retention", "retry", "redrive", "deadLetterOnRetention"
+    filled: Any = {name: info[name] for name in names if info.get(name)}
+    return await queue._create_or_match(fifo, filled | given)
+
+
 def _is_refusal(error: LanewayError) -> bool:
     return error.status in (400, 403, 409) or error.code == "queue_exists"
 

@@ -905,6 +905,7 @@ class MessageQueue(BaseMessageQueue):
 
         If jobs are declared for it, a new queue keeps them for 14 days, and then makes them dead letters.
         Without `dead_letter_queue` it also gets ten attempts, a backoff and the queue `NAME-dead`.
+        `job_defaults=False` declines all of these, and `True` gives them also without a declared job.
 
         ```python
         reports = client.message_queue("reports")

@@ -26,6 +26,8 @@ class AsyncTopic:
 
     async def create(self, *, content_based_deduplication: bool | None = None) -> None:
         """Creates the topic, or changes the given setting of an existing one."""
+        if not self._transport.has_broker:
+            return
         body = _json.given(name=self.name, contentBasedDeduplication=content_based_deduplication)
         try:
             await self._transport.call("POST", "/v1/topics", body)

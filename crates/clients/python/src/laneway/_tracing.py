@@ -15,6 +15,7 @@ T = TypeVar("T")
 _ATTRIBUTES_MAX = 10
 
 try:
+    from opentelemetry import context as otel_context
     from opentelemetry import trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ImportError:
@@ -38,6 +39,18 @@ def add_to(attributes: Mapping[str, T] | None) -> dict[str, T | str]:
     if len(copy) < _ATTRIBUTES_MAX and (context := traceparent()):
         copy.setdefault("traceparent", context)
     return copy
+
+
+@contextmanager
+def suppressed() -> Iterator[None]:
+    """Instrumented libraries make no spans in this block."""
+    key = _propagator and getattr(otel_context, "_SUPPRESS_INSTRUMENTATION_KEY", None)
+    token = otel_context.attach(otel_context.set_value(key, True)) if key else None
+    try:
+        yield
+    finally:
+        if token:
+            otel_context.detach(token)
 
 
 def processing(message: Message) -> AbstractContextManager[object]:

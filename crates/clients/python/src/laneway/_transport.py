@@ -11,7 +11,9 @@ import random
 import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import nullcontext
 from datetime import timedelta
+from functools import partial
 from time import monotonic
 from typing import Any, ClassVar, Protocol, TypeVar, cast
 from urllib.parse import quote, unquote
@@ -19,7 +21,7 @@ from urllib.parse import quote, unquote
 import aiohttp
 from yarl import URL
 
-from . import _durations, _errors, _json
+from . import _durations, _errors, _json, _tracing
 from ._connections import AVOID_HEADER, CLUSTER_HEADER, Pool, Pools, Trust
 from ._errors import LanewayError, NotFoundError, UnavailableError
 from ._nodes import Attempt, Health, Node, Nodes, health_of
@@ -53,6 +55,8 @@ _BACKOFF_MAX = 2.0
 
 _NO_BROKER = "start a broker with `laneway dev`, or set LANEWAY_URL to the address of one"
 
+# An idle worker repeats these for ever, so HTTP instrumentation makes no spans of them.
+_UNTRACED_PATH = re.compile(r"/v1/queues/[^/]+/receive|/api/v1/pop/|/v1/routing")
 _QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
 
 
@@ -172,6 +176,8 @@ class StandIn(Protocol):
 
     # It keeps jobs by itself, and has every queue and feature.
     is_in_memory: bool
+    # Without one, there is nothing to create.
+    has_broker: bool
 
     async def request(self, method: str, path: str, body: bytes | None, **options: Any) -> Any:
         """Like `Transport.request`."""
@@ -233,6 +239,10 @@ class Transport:
                 "Client, which also takes async jobs"
             )
 
+    @property
+    def has_broker(self) -> bool:
+        return not self.stand_in or self.stand_in.has_broker
+
     async def run_test_jobs(self, is_waiting: bool = False) -> None:
         if self.stand_in and self.is_in_caller:
             await self.stand_in.run_jobs_async(is_waiting)
@@ -285,23 +295,21 @@ class Transport:
         health: Health | None = None
         self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
-            async with pool.session.request(
-                method,
-                URL(node.url + path, encoded=True),
-                data=io.BytesIO(body) if body and len(body) > _WHOLE_BODY_BYTES_MAX else body,
-                headers=headers,
-                # Connecting times out first, which shows that nothing was sent.
-                timeout=aiohttp.ClientTimeout(total=seconds, connect=seconds * 0.9, ceil_threshold=math.inf),
-                allow_redirects=False,
-            ) as response:
-                status, content = response.status, await response.read()
+            send = partial(_round_trip, pool, node, monotonic() + seconds)
+            response, content = await send(method, path, body, headers)
+            is_final = is_optional
+            if not is_final and _is_404_page(response, content) and await _proxy_replaces_404(send):
+                # The first page may have come from a reload that has just ended.
+                response, content = await send(method, path, body, headers)
+                is_final = response.status == 404
+            status = response.status
             self._unreachable.clear()
             health = health_of(200 if status == also_ok else status, AVOID_HEADER in response.headers)
             if 200 <= status < 300:
                 node.endpoint.on_broker_response(response.headers)
             if 200 <= status < 300 or status == also_ok:
                 return None if status == 204 else content.decode() if is_text else _json.decode(content)
-            error = _error_of(node, response, content, is_optional)
+            error = _error_of(node, response, content, is_final)
         except asyncio.CancelledError:
             if not attempt.is_aborted or not cancellation.withdraw():
                 raise
@@ -332,8 +340,9 @@ class Transport:
         pools = self._pools
         pool = pools.acquire(node.endpoint)
         try:
-            async with pool.session.get(url, timeout=timeout, allow_redirects=False) as response:
-                await response.read()
+            with _tracing.suppressed():
+                async with pool.session.get(url, timeout=timeout, allow_redirects=False) as response:
+                    await response.read()
         except asyncio.TimeoutError:
             return None
         except (aiohttp.ClientError, OSError, ValueError) as cause:
@@ -482,17 +491,61 @@ def closed() -> LanewayError:
     return LanewayError("the client is closed", "closed")
 
 
-def _error_of(
-    node: Node, response: aiohttp.ClientResponse, content: bytes, is_optional: bool
-) -> LanewayError:
+async def _round_trip(
+    pool: Pool,
+    node: Node,
+    deadline: float,
+    method: str,
+    path: str,
+    body: bytes | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> tuple[aiohttp.ClientResponse, bytes]:
+    # aiohttp takes 0 for no limit.
+    seconds = max(deadline - monotonic(), 0.001)
+    with _tracing.suppressed() if _UNTRACED_PATH.match(path) else nullcontext():
+        async with pool.session.request(
+            method,
+            URL(node.url + path, encoded=True),
+            data=io.BytesIO(body) if body and len(body) > _WHOLE_BODY_BYTES_MAX else body,
+            headers=headers,
+            # Connecting times out first, which shows that nothing was sent.
+            timeout=aiohttp.ClientTimeout(total=seconds, connect=seconds * 0.9, ceil_threshold=math.inf),
+            allow_redirects=False,
+        ) as response:
+            return response, await response.read()
+
+
+async def _proxy_replaces_404(
+    send: Callable[[str, str], Awaitable[tuple[aiohttp.ClientResponse, bytes]]],
+) -> bool:
+    """Whether the address leads to a broker now, and a 404 of that broker does not arrive as it was sent."""
+    try:
+        has_route = _is_from_broker(*await send("GET", "/v1/routing"))
+        return has_route and _is_404_page(*await send("GET", "/v1/routing/none"))
+    except (aiohttp.ClientError, asyncio.TimeoutError, OSError):
+        return False
+
+
+def _is_from_broker(response: aiohttp.ClientResponse, content: bytes) -> bool:
+    if response.status < 300 or CLUSTER_HEADER in response.headers:
+        return True
+    # Every release gives its errors a code, which is text.
+    code = _errors.of_response(response.status, _error_body(content)).code
+    return isinstance(code, str) and code != f"http_{response.status}"
+
+
+def _is_404_page(response: aiohttp.ClientResponse, content: bytes) -> bool:
+    return response.status == 404 and not _is_from_broker(response, content)
+
+
+def _error_of(node: Node, response: aiohttp.ClientResponse, content: bytes, is_final: bool) -> LanewayError:
     status, endpoint = response.status, node.endpoint
     error = _errors.of_response(status, _error_body(content))
-    # Every release gives its errors a code, which is text.
-    if CLUSTER_HEADER in response.headers or (isinstance(error.code, str) and error.code != f"http_{status}"):
+    if _is_from_broker(response, content):
         endpoint.on_broker_response(response.headers, error.code)
     elif status in (502, 503):
         endpoint.renew()
-    elif status in (404, 405, 421) and not is_optional and endpoint.on_misrouted():
+    elif status in (404, 405, 421) and not is_final and endpoint.on_misrouted():
         text = f"the response of {node.url} with status {status} is not a broker's"
         return UnavailableError(text, "misrouted", None, True)
     return error

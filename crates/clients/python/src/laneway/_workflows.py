@@ -128,7 +128,8 @@ async def _with_queues(client: AsyncClient, queues: Iterable[str], request: Call
     try:
         return await request()
     except NotFoundError as error:
-        if error.code != "queue_not_found":
+        # A proxy may have replaced the body.
+        if error.code not in ("queue_not_found", "http_404"):
             raise
     for queue in dict.fromkeys(queues):
         await client.message_queue(queue)._create_for_jobs()

@@ -97,7 +97,8 @@ export class JobHandle<R = unknown> {
       try {
         return await poll(this.#transport, 'GET /v1/jobs/{id}', this.id, left);
       } catch (error) {
-        if (!this.#isPending || !(error instanceof LanewayError) || error.code !== 'job_not_found') throw error;
+        if (!this.#isPending || !(error instanceof LanewayError) || !['job_not_found', 'http_404'].includes(error.code))
+          throw error;
         const elapsedMs = performance.now() - startedAt;
         const leftMs = (options.timeoutMs ?? Infinity) - elapsedMs;
         const text = `job ${this.id} has not arrived; has its transaction committed, and does the outbox relay run?`;

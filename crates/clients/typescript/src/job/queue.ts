@@ -137,5 +137,6 @@ export function isForbidden(error: unknown): boolean {
 
 /** @internal */
 export function isMissingQueue(error: unknown): boolean {
-  return error instanceof LanewayError && error.code === 'queue_not_found';
+  // A proxy may have replaced the body.
+  return error instanceof LanewayError && ['queue_not_found', 'http_404'].includes(error.code);
 }
