@@ -153,3 +153,19 @@ def test_create_needs_no_broker(proxied, queue, mode):
 def test_create_reaches_a_test_broker(queue, laneway_inline, laneway_broker):
     queue.create(retention=60)
     assert queue.info()["retention"] == 60
+
+
+def test_each_group_gets_the_message_as_it_was_sent(proxied, name, monkeypatch):
+    monkeypatch.setattr("laneway._handlers.declared", [])
+    queue, seen = proxied.lane_queue(name), []
+
+    def change(messages):
+        messages[0].data["price"] *= 100
+        seen.append((messages[0].data["price"], len(messages[0].attributes)))
+        messages[0].attributes["seen"] = "yes"
+
+    for group in "ab":
+        queue.batch_handler(group=group, size=10)(change)
+    with inline():
+        queue.send({"price": 5})
+    assert seen == [(500, 0)] * 2

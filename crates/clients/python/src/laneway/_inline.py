@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import copy
 import graphlib
 import inspect
 import json
@@ -75,13 +76,22 @@ class _BatchHandlers:
         """They declare none."""
 
     def _handle(self, message: Message, report: object) -> Any:
-        results = [function(message) for function in self.functions.values()]
+        # Each group gets the message as it was sent.
+        copies = [copy.copy(message) for _ in self.functions]
+        results = []
+        for function, each in zip(self.functions.values(), copies, strict=True):
+            each.attributes = dict(message.attributes)
+            results.append(function(each))
+
+        def note_failure() -> None:
+            message._failure = next((each._failure for each in copies if each._failure is not None), None)
 
         async def finish() -> None:
             for result in filter(inspect.isawaitable, results):
                 await result
+            note_failure()
 
-        return finish() if self._is_async else None
+        return finish() if self._is_async else note_failure()
 
 
 _Runnable: TypeAlias = "Declared[...] | _BatchHandlers"

@@ -401,9 +401,10 @@ class Worker:
 
     If Django is loaded, the worker checks its database connections before each handler and closes broken
     ones, so a restart of the database costs later messages no attempt. Around a blocking handler it also
-    applies `CONN_MAX_AGE`. With the default of 0, each handler gets a new session: a PostgreSQL connection is
-    reset and kept until it has been idle for five seconds, and any other is closed. Async handlers share the
-    connections of `sync_to_async`'s thread, which stay open while they work.
+    applies `CONN_MAX_AGE`. With the default of 0, each handler gets a new session: a direct connection to
+    PostgreSQL is reset and kept until it has been idle for five seconds, and any other is closed.
+
+    Async handlers share the connections of `sync_to_async`'s thread, which stay open while they work.
     """
 
     def __init__(
