@@ -73,7 +73,11 @@ async def _async_connections() -> AsyncIterator[None]:
         yield
         return
     # Under `async_to_sync`, queries would go to the application's thread whatever the context.
-    with suppress(AttributeError):
+    if _test_executor():
+        if sys.modules["asgiref"].__version__.startswith("3.8."):
+            # Its tasks share one dict, so the application would lose its thread too.
+            storage = AsyncToSync.executors._storage._data
+            storage.set(dict(storage.get()))
         del AsyncToSync.executors.current
     async with _isolated_connections() if is_isolated else _shared_connections():
         yield

@@ -404,7 +404,7 @@ class Worker:
     applies `CONN_MAX_AGE`. With the default of 0, each handler gets a new session: a direct connection to
     PostgreSQL is reset and kept until it has been idle for five seconds, and any other is closed.
 
-    Async handlers share the connections of `sync_to_async`'s thread, which stay open while they work.
+    Async handlers share the connections of one thread of the worker, which stay open while they work.
     """
 
     def __init__(
