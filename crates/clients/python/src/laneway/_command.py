@@ -11,7 +11,7 @@ import sys
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 
-from . import _handlers, _reload
+from . import _exit, _handlers, _reload
 from ._async import AsyncClient
 from ._discovery import UsageError, find_jobs, imported_jobs
 from ._errors import LanewayError
@@ -75,6 +75,8 @@ def add_flags(work: argparse.ArgumentParser) -> None:
         ),
     ]:
         work.add_argument(flag, type=kind, default=default, metavar="SECONDS", help=text)
+    text = "with wait, a job that has timed out is retried only once its handler has ended (default retry)"
+    work.add_argument("--on-timeout", choices=["retry", "wait"], help=text)
     for flag, unit, text in [
         ("--max-jobs-per-process", "N", "replace a child process after this many jobs"),
         ("--max-memory-per-process", "MIB", "replace a child process that holds more memory after a job"),
@@ -134,6 +136,7 @@ def _options(args: argparse.Namespace) -> WorkerOptions:
         "lease_seconds": args.lease,
         "shutdown_timeout": args.shutdown_timeout,
         "timeout": args.timeout,
+        "on_timeout": args.on_timeout or "retry",
     }
 
 
@@ -183,7 +186,9 @@ def _handler_worker(
     return worker
 
 
-async def _work(queues: Queues, handlers: Sequence[DeclaredHandler], args: argparse.Namespace) -> int:
+async def _work(
+    queues: Queues, handlers: Sequence[DeclaredHandler], args: argparse.Namespace, exits: bool
+) -> int:
     loop, status = asyncio.get_running_loop(), 0
 
     def stop() -> None:
@@ -207,14 +212,18 @@ async def _work(queues: Queues, handlers: Sequence[DeclaredHandler], args: argpa
                 cleanup.push_async_callback(client.close)
         workers = [_job_worker(queue, jobs, args, cleanup) for queue, jobs in queues.items()]
         workers += [_handler_worker(handler, args, cleanup) for handler in handlers]
+        if exits:
+            _exit.release_together(workers)
         with stop_on_signals(lambda: loop.call_soon_threadsafe(stop)):
             await asyncio.gather(*map(run, workers))
     _log.info("stopped")
+    if exits and any(each._dispatcher.has_interrupted for each in workers):
+        _exit.force_soon(status)
     return status
 
 
-def run(args: argparse.Namespace) -> int:
-    """Returns the exit status."""
+def run(args: argparse.Namespace, exits: bool = True) -> int:
+    """Returns the exit status. `exits` says that the process then ends."""
     try:
         _check(args)
         if args.reload:
@@ -223,7 +232,7 @@ def run(args: argparse.Namespace) -> int:
         set_up_logging()
         if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):
             _log.info("the modules also import jobs of %s; pass --all to serve them", ", ".join(others))
-        return asyncio.run(_work(queues, handlers, args))
+        return asyncio.run(_work(queues, handlers, args, exits))
     except UsageError as error:
         if error.__cause__:
             traceback.print_exception(error.__cause__)

@@ -16,9 +16,10 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, c
 from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
 from ._errors import DeadLetter, JobCancelled, Postpone, RetryAfter, Sleep
-from ._message import Message
+from ._message import Message, OnTimeout
 from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
+from ._worker import check_on_timeout
 from ._worker.outcomes import Failed, check_handler, check_result
 from ._workflows import AsyncJobHandle, JobCall
 
@@ -62,12 +63,16 @@ class JobOptions(RetryOptions, total=False):
     """These errors make it a dead letter at once, even if they are in `retry_on`."""
     timeout: float | timedelta
     """Seconds for one attempt, instead of the worker's `timeout`."""
+    on_timeout: OnTimeout
+    """With "wait", an attempt that has timed out fails only once its function has ended."""
     cron: str
     """Runs it at these times, with its default arguments. A worker sets the schedule when it starts."""
     every: int | timedelta
     """Like `cron`, at this interval in seconds."""
     time_zone: str
     """The IANA name of the time zone of `cron`. Default UTC."""
+    unique_key: str | None
+    """Skips a scheduled run while a job has this key. If omitted, the schedule keeps the key that it has."""
 
 
 class BaseJob(Generic[C]):
@@ -255,6 +260,9 @@ class Declared(Generic[P]):
             raise ValueError("a job takes cron or every, not both")
         if "time_zone" in options and "cron" not in options:
             raise ValueError("time_zone needs cron")
+        if options.get("unique_key") is not None and not self._is_scheduled:
+            raise ValueError("unique_key needs cron or every; for a send, pass it to options")
+        check_on_timeout(options.get("on_timeout", "retry"))
         if self._is_scheduled and (required := self._signature.required):
             raise TypeError(f"the job {self.name!r} has a schedule, so {required[0]!r} needs a default")
 

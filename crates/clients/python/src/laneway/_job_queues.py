@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from ._errors import LanewayError
+from ._retries import JOB_RETRY
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -13,8 +14,6 @@ if TYPE_CHECKING:
 
 # The broker's limit.
 RETENTION_MAX = 14 * 24 * 3600
-# The attempts span about eight minutes.
-_RETRY: wire.RetryPolicy = {"delay": 1, "backoff": "exponential", "maxDelay": 3600}
 JOB_ATTEMPTS = 10
 
 
@@ -22,7 +21,10 @@ async def create_dead_letter_queue(queue: AsyncMessageQueue, fifo: bool) -> wire
     """Returns the settings with which `queue` retries its jobs and then moves them there."""
     dead = f"{queue.name}-dead"
     await queue._client.message_queue(dead)._create_or_match(fifo, {"retention": RETENTION_MAX})
-    return {"retry": _RETRY, "redrive": {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": JOB_ATTEMPTS}}
+    return {
+        "retry": JOB_RETRY,
+        "redrive": {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": JOB_ATTEMPTS},
+    }
 
 
 async def create(queue: AsyncMessageQueue, fifo: bool, given: wire.QueueRequest) -> bool:

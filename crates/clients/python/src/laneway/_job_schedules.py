@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from ._errors import LanewayError, NotFoundError
 from ._job_functions import Declared
+from ._schedules import AsyncSchedule
 from ._workflows import KEEP_DEFAULT
 
 if TYPE_CHECKING:
@@ -21,14 +22,16 @@ async def put(client: AsyncClient, job: Declared[...]) -> None:
     declared, support = job._declared, client._job_support(job.queue)
     await support.read()
     retries = await support.accepted(job._retries)
+    schedule = client.schedule(f"{job.queue}.{job.name}")
     try:
-        await client.schedule(f"{job.queue}.{job.name}").put(
+        await schedule.put(
             {},
             queue=job.queue,
             cron=declared.get("cron"),
             every=declared.get("every"),
             time_zone=declared.get("time_zone"),
             attributes={"job": job.name},
+            unique_key=declared["unique_key"] if "unique_key" in declared else await _stored_key(schedule),
             keep=KEEP_DEFAULT if support.has_level_5 else None,
             max_attempts=retries.get("maxAttempts"),
             backoff=declared.get("backoff") if "backoff" in retries else None,
@@ -36,6 +39,16 @@ async def put(client: AsyncClient, job: Declared[...]) -> None:
     except LanewayError as error:
         error.args = (f"cannot put the schedule of the job {job.name!r}: {error}",)
         raise
+
+
+async def _stored_key(schedule: AsyncSchedule) -> str | None:
+    try:
+        return (await schedule.info())["message"].get("uniqueKey")
+    except LanewayError as error:
+        # A key may have the permission to manage schedules, and not the one to read them.
+        if error.status not in (403, 404):
+            raise
+        return None
 
 
 async def review(client: AsyncClient, queue: str, jobs: Mapping[str, Declared[...]], prunes: bool) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import logging
 import re
@@ -12,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlencode
 
 from . import _job_queues, _job_schedules, _json
 from ._errors import LanewayError, Postpone
@@ -25,7 +25,7 @@ from ._worker import AsyncWorker, WorkerOptions
 from ._worker.dispatcher import StartHandler
 from ._worker.message_source import MessageSource
 from ._worker.outcomes import Failed
-from ._worker.source import Rejections, Settlement
+from ._worker.source import Rejections, Settlement, Verb, is_undecided
 
 if TYPE_CHECKING:
     from ._async import AsyncClient
@@ -36,18 +36,18 @@ _PROGRESS_SECONDS = 1.0
 # Keeps a job from being delivered between its last failure and its cancellation.
 _CANCEL_SECONDS = 10
 _CANCEL_AGAIN_SECONDS = 60
-_OUTCOMES = {
-    "ack": "succeeded",
-    "nack": "failed",
-    "dead-letter": "dead-lettered",
-    "release": "released",
-    "sleep": "sleeping",
-}
+# The broker's limits for the header with the declared attempts.
+_DECLARED_NAMES_MAX = 32
+_DECLARED_BYTES_MAX = 2048
+# Progress that is refused this often in a row is dropped, so that a full node can still finish its jobs.
+_PROGRESS_REFUSALS_MAX = 5
 _PLAIN = re.compile(r"[\w.-]+", re.ASCII)
 _FRAME = re.compile(r'^  File "(.+)", line (\d+)', re.MULTILINE)
 
 
 class JobSource(MessageSource):
+    isolates_suspects = True
+
     def __init__(self, client: AsyncClient, queue: str, jobs: Mapping[str, Declared[...]]) -> None:
         super().__init__(client._transport, queue)
         self._client, self._jobs = client, jobs
@@ -68,6 +68,8 @@ class JobSource(MessageSource):
     def identify(self, concurrency: int) -> None:
         super().identify(concurrency)
         self._headers = self._headers | {"x-laneway-confirms-start": "1"}
+        if declared := _declared_attempts(self._jobs):
+            self._headers["x-laneway-job-attempts"] = declared
 
     async def start(self, messages: Sequence[Message]) -> Rejections:
         # A hung node must leave time to try another.
@@ -86,11 +88,11 @@ class JobSource(MessageSource):
         if not self._is_prepared:
             await self._prepare()
         self._lease, ended = lease, monotonic()
-        if settlements and settlements[0].verb != "ack":
-            # The next attempt resumes from it.
-            await self._send_progress([each.message for each in settlements])
-        for each in settlements:
-            self._progress.pop(each.message, None)
+        deferred = await self._flush_progress(settlements) if self._progress else {}
+        if deferred:
+            rest = [each for each in settlements if each not in deferred]
+            others = iter((await self.exchange(rest, 0, lease, 0, False))[0] if rest else ())
+            return [deferred.get(each) or next(others) for each in settlements], []
         messages: list[Message] = []
         if any(each.has_result for each in settlements):
             rejections = await self._post("ack", _receipts([_ack(each.message) for each in settlements]))
@@ -105,7 +107,7 @@ class JobSource(MessageSource):
                 settlements, count, lease, wait, one_per_group, offset
             )
         for settlement, rejection in zip(settlements, rejections, strict=True):
-            if settlement.message._started and not (rejection and rejection.retryable):
+            if settlement.message._started and not (rejection and is_undecided(rejection)):
                 _log_attempt(settlement, rejection, ended)
         return rejections, messages
 
@@ -149,42 +151,65 @@ class JobSource(MessageSource):
         try:
             while self._progress:
                 messages = list(self._progress)
-                # Renewals meet the same errors, and report them.
-                with contextlib.suppress(LanewayError):
-                    for start in range(0, len(messages), self.batch_max):
-                        await self._send_progress(messages[start : start + self.batch_max])
+                for start in range(0, len(messages), self.batch_max):
+                    await self._send_progress(messages[start : start + self.batch_max])
                 await asyncio.sleep(_PROGRESS_SECONDS)
         finally:
             self._reporter = None
 
-    async def _send_progress(self, messages: list[Message]) -> None:
-        """Raises if some of it is still to be sent."""
+    async def _flush_progress(self, settlements: Sequence[Settlement]) -> dict[Settlement, LanewayError]:
+        """Progress needs the lease, so it goes first. Returns the settlements that must wait for theirs."""
+        messages = [each.message for each in settlements if each.message in self._progress]
+        errors = await self._send_progress(messages) if messages else {}
+        deferred = {}
+        for each in settlements:
+            error = errors.get(each.message)
+            each.progress_refusals = each.progress_refusals + 1 if error and _is_full(error) else 0
+            if error and each.progress_refusals < _PROGRESS_REFUSALS_MAX:
+                deferred[each] = error
+            else:
+                self._progress.pop(each.message, None)
+        return deferred
+
+    async def _send_progress(self, messages: list[Message]) -> dict[Message, LanewayError]:
+        """Returns those whose progress is still to be sent."""
         async with self._progress_turn:
             sent = {each: self._progress[each] for each in messages if each in self._progress}
             if not sent:
-                return
+                return {}
             form = b'{"receipt":%b,"visibilityTimeout":%d,"progress":%b}'
             changes = [form % (_json.encode(each._receipt), self._lease, text) for each, text in sent.items()]
-            again = None
+            again = {}
             for message, rejection in zip(sent, await in_halves(changes, self._post_progress), strict=True):
-                if rejection and rejection.retryable:
-                    again = rejection
+                if rejection and is_undecided(rejection):
+                    again[message] = rejection
                     continue
                 if self._progress.get(message) is sent[message]:
                     del self._progress[message]
                 if rejection and rejection.code == "receipt_expired":
                     self.on_lost(message)
-            if again:
-                raise again
+            return again
 
     async def _post_progress(self, changes: Sequence[bytes]) -> Rejections:
         try:
             return await self._post("visibility", _receipts(list(changes)))
         except LanewayError as error:
-            if error.status != 413 or len(changes) > 1:
+            if error.status == 413 and len(changes) > 1:
                 raise
-            _log.warning("dropped progress of a job of %r, which is too large: %s", self.queue, error)
-            return [error]
+            if not is_undecided(error):
+                reason = "is too large" if error.status == 413 else "was refused"
+                _log.warning("dropped progress of a job of %r, which %s: %s", self.queue, reason, error)
+            return [error] * len(changes)
+
+
+def _is_full(error: LanewayError) -> bool:
+    return error.status in (429, 507) or error.code in ("storage_full", "limit_reached", "overloaded")
+
+
+def _declared_attempts(jobs: Mapping[str, Declared[...]]) -> str:
+    limits = sorted((job._retries["maxAttempts"], name) for name, job in jobs.items() if job._attempts_max)
+    text = urlencode([(name, limit) for limit, name in limits[:_DECLARED_NAMES_MAX]])
+    return f"{text}&"[: _DECLARED_BYTES_MAX + 1].rpartition("&")[0]
 
 
 def _receipts(entries: list[bytes]) -> bytes:
@@ -196,11 +221,25 @@ def _ack(message: Message) -> bytes:
     return b'{"receipt":%b,"result":%b}' % (receipt, message._result) if message._result else receipt
 
 
+def _outcome(verb: Verb) -> str:
+    match verb:
+        case "ack":
+            return "succeeded"
+        case "nack":
+            return "failed"
+        case "dead-letter":
+            return "dead-lettered"
+        case "release":
+            return "released"
+        case "sleep":
+            return "sleeping"
+
+
 def _log_attempt(settlement: Settlement, rejection: LanewayError | None, ended: float) -> None:
     level = logging.INFO if settlement.error is None else logging.WARNING
     if not _log.isEnabledFor(level):
         return
-    message, outcome = settlement.message, _OUTCOMES[settlement.verb]
+    message, outcome = settlement.message, _outcome(settlement.verb)
     fields = {
         "queue": message.queue,
         "job": message.attributes.get("job", ""),
@@ -264,12 +303,14 @@ class JobRunner:
         is_enforced_here = job._always_ends or not record.get("maxAttempts")
         if limit and message._starts > limit and message._can_dead_letter and is_enforced_here:
             return asyncio.create_task(self._end_spent(job, message))
-        # In a group or under a limit on messages in flight, the next job could start beside this one.
-        is_independent = message.lane is None and not self.source.limits_in_flight
+        # With a group, a unique key or maxInFlight, the next job could start beside this one.
+        is_independent = (
+            message.lane is None and not record.get("unique") and not self.source.limits_in_flight
+        )
         message._outlasts_outage = limit == 1 and message._can_dead_letter and is_independent
-        if record.get("confirmStart") and job._is_async:
+        if message._is_last and job._is_async:
             message._confirm_start = partial(self._starts.confirm, message)
-        elif record.get("confirmStart"):
+        elif message._is_last:
             message._confirm_start = partial(self._starts.confirm_from_thread, message, self._loop)
         return self._launch(job, message)
 
@@ -281,6 +322,7 @@ class JobRunner:
 
     def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:
         message._timeout = job._timeout
+        message._on_timeout = job._declared.get("on_timeout")
         return self._start_task(message) if job._is_async else self._threads.start(message)
 
     def _handle(self, message: Message) -> Any:

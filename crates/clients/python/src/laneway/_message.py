@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from . import _durations, _json
 from ._failures import Failure
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 
 UNPARSED: Any = object()
+
+OnTimeout = Literal["retry", "wait"]
 
 
 @with_default_fields
@@ -46,6 +48,7 @@ class Message:
     _result = b""
     _started = 0.0
     _timeout: float | None = None
+    _on_timeout: OnTimeout | None = None
     _attempts_max: int | None = None
     _can_dead_letter = True
     # The attempt after which the broker makes it a dead letter, if that is known.
@@ -53,13 +56,13 @@ class Message:
     _backoff: wire.RetryPolicy | None = None
     # Its job does not retry the error of this attempt.
     _gives_up = False
-    # The worker's shutdown has interrupted its handler.
-    _is_interrupted = False
+    # Why the worker has interrupted its handler while the broker may still have the lease.
+    _interruption: str | None = None
     # Set while the broker awaits the confirmation of its start. For an async job, it returns an awaitable.
     _confirm_start: Callable[[], Any] | None = None
     # Its timeout starts again after that confirmation, and this is infinite meanwhile.
     _timeout_from = 0.0
-    # No other worker can get it, so it runs on until the broker says that its lease has ended.
+    # It is finished, or no other worker can get it. So it is renewed until the broker says that it is lost.
     _outlasts_outage = False
     # By the broker's clock, and only in a message queue.
     _first_received_at: str | None = None
@@ -131,6 +134,11 @@ class Message:
             self._original = self._serialized(), dict(self.attributes)
         self.failure = self._failure = None
         self._awaits_commit = False
+
+    @property
+    def _is_last(self) -> bool:
+        """Whether the broker has marked this attempt of a named job as its last."""
+        return bool(self._job and self._job.get("confirmStart"))
 
     @property
     def _starts(self) -> int:

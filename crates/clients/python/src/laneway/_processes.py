@@ -140,6 +140,7 @@ class ProcessRunner(JobRunner):
         options: ProcessOptions,
     ) -> None:
         super().__init__(client, queue, jobs)
+        self.source.isolates_suspects = False
         self._setup = _line(
             path=sys.path, modules=options.modules, serves_all=options.serves_all, queue=queue
         )
@@ -169,7 +170,7 @@ class ProcessRunner(JobRunner):
             child = await self._hand_over(message)
         except asyncio.CancelledError:
             # It has not begun, so a shutdown costs it nothing.
-            message._is_interrupted = False
+            message._interruption = None
             raise
         message._started = time.monotonic()
         try:
@@ -299,7 +300,7 @@ def serve(descriptor: int) -> None:
             message = Message(**request["message"])
             vars(message).update(request["shared"], _started=time.monotonic())
             job = function_for(message, jobs)
-            if message._job and message._job.get("confirmStart"):
+            if message._is_last:
                 message._confirm_start = confirm_async if job._is_async else confirm
             send(started=True)
             send(**_attempt(job, message, report, loop), memory=_resident_bytes())

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 # The broker's limit.
 ATTEMPTS_MAX = 1000
+# The default of a queue for jobs, whose attempts then span about eight minutes.
+JOB_RETRY: wire.RetryPolicy = {"delay": 1, "backoff": "exponential", "maxDelay": 3600}
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from ._errors import JobCancelled, LanewayError
 from ._message import Message
 from ._transport import backoff, in_halves
+from ._worker.source import is_undecided
 
 if TYPE_CHECKING:
     from ._job_worker import JobSource
@@ -77,7 +78,7 @@ class Starts:
         for message, rejection in zip(messages, rejections, strict=True):
             if not (decided := self._pending.pop(message, None)):
                 continue
-            if rejection and (rejection.retryable or rejection.code == "storage_full"):
+            if rejection and is_undecided(rejection):
                 # At the end, so that an unavailable partition does not hold up the others.
                 self._pending[message] = decided
                 continue

@@ -380,9 +380,10 @@ class Worker:
     * `lease_seconds`, up to 3,600, is how soon another worker takes over after a crash. It replaces the
       queue's setting. The default is 30.
     * `retry_delay` is the backoff if the queue sets none. It doubles up to a minute, with jitter. The default
-      is 1 second.
+      is 1 second. A value that you give also replaces the default backoff of a queue for jobs.
     * `timeout` cancels a handler that has not begun to commit, and fails its message. One that ignores this
       may overlap later handlers. By default there is no limit.
+    * `on_timeout="wait"` keeps that message and its handler's place until the handler has ended.
     * `shutdown_timeout` is how long running handlers get after a stop. The default is 25 seconds.
 
     Prefetch adapts to about 25 ms of work, or up to a second in lanes and FIFO groups. Waiting messages go

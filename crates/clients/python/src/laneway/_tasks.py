@@ -12,6 +12,7 @@ from ._message import Message
 from ._signals import is_from_signal_handler
 from ._worker.dispatcher import StartHandler
 from ._worker.outcomes import check_handler, check_result
+from ._worker.stalls import pacer
 
 AsyncHandler = Callable[[Message], Awaitable[object] | None]
 
@@ -32,4 +33,7 @@ def start_as_task(handler: AsyncHandler) -> StartHandler:
             # asyncio would let it end the event loop.
             raise RuntimeError(f"the handler raised {error!r}") from error
 
-    return lambda message: asyncio.create_task(handle(message))
+    async def paced(message: Message) -> None:
+        await pacer().run(handle(message), message)
+
+    return lambda message: asyncio.create_task(paced(message))

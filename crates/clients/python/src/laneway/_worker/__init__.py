@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -13,15 +13,18 @@ from typing import TypedDict
 
 from .. import _durations
 from .._errors import RETRY_DELAY_MAX, LanewayError
-from .._message import Message
+from .._message import Message, OnTimeout
 from .._transport import backoff
 from .batcher import BatchDispatcher, Batched
 from .dispatcher import Dispatcher, StartHandler
 from .leases import Lease
 from .outcomes import Failed, fail
-from .overdue import OverdueSettlements
-from .planner import Polls
-from .source import BatchLimit, Rejections, Settlement, Source
+from .planner import Load, Planner, Request
+from .prefetch import Prefetch
+from .settler import Settler
+from .source import Rejections, Settlement, Source, is_transient, is_undecided
+from .stalls import Watcher, pacer
+from .suspects import gate
 
 _log = logging.getLogger("laneway")
 
@@ -33,14 +36,16 @@ _PREFETCH_MAX = 10_000
 _POLL_SECONDS = 2
 # The least time between empty polls. A node that is shutting down responds to them at once.
 _POLL_PAUSE = 0.1
-# Requests with settlements in flight, while handlers do not wait for each other.
-_SETTLING_MAX = 4
+# A request that takes longer no longer holds back other settlements.
+_LATE_SECONDS = 1.0
+# Receiving pauses while so many finished messages wait for the broker or for the end of a delay.
+_FINISHED_MAX = 10_000
+# It also pauses after jobs were given back because of a suspect, since a backlog may have many more.
+_GIVE_BACK_PAUSE = 0.25
 # How long a handler has to end once it was interrupted at shutdown.
 _INTERRUPT_SECONDS = 1.0
 _LOG_INTERVAL = 10.0
 _SHORT_ERROR_CHARS = 100
-# The results of one request. The broker takes 16 MiB.
-_RESULTS_BYTES_MAX = 8 << 20
 
 
 class WorkerOptions(TypedDict, total=False):
@@ -57,6 +62,8 @@ class WorkerOptions(TypedDict, total=False):
     """Seconds after a first failure, for a queue that sets none. Default 1. It doubles up to a minute."""
     timeout: float | timedelta | None
     """Seconds after which a handler is cancelled and its message fails, unless it has begun to commit."""
+    on_timeout: OnTimeout
+    """With "wait", a message that has timed out fails only once its handler has ended. Default "retry"."""
     shutdown_timeout: float | timedelta
     """Seconds that running handlers have to finish after a stop. Default 25."""
 
@@ -64,6 +71,11 @@ class WorkerOptions(TypedDict, total=False):
 def check_concurrency(concurrency: int) -> None:
     if not isinstance(concurrency, int) or concurrency < 1:
         raise ValueError("concurrency must be an integer of at least 1")
+
+
+def check_on_timeout(on_timeout: OnTimeout) -> None:
+    if on_timeout not in ("retry", "wait"):
+        raise ValueError('on_timeout must be "retry" or "wait"')
 
 
 class AsyncWorker:
@@ -82,6 +94,7 @@ class AsyncWorker:
         lease_seconds: int | timedelta = 30,
         retry_delay: float | timedelta | None = None,
         timeout: float | timedelta | None = None,
+        on_timeout: OnTimeout = "retry",
         shutdown_timeout: float | timedelta = 25.0,
     ) -> None:
         lease_seconds = _durations.whole_seconds(lease_seconds)
@@ -89,6 +102,7 @@ class AsyncWorker:
         timeout = None if timeout is None else _durations.seconds(timeout)
         shutdown_timeout = _durations.seconds(shutdown_timeout)
         check_concurrency(concurrency)
+        check_on_timeout(on_timeout)
         if prefetch is not None and (not isinstance(prefetch, int) or not 0 <= prefetch <= _PREFETCH_MAX):
             raise ValueError(f"prefetch must be an integer from 0 to {_PREFETCH_MAX}")
         if not isinstance(lease_seconds, int) or not 1 <= lease_seconds <= LEASE_SECONDS_MAX:
@@ -100,23 +114,26 @@ class AsyncWorker:
         if not shutdown_timeout >= 0:
             raise ValueError("shutdown_timeout must not be negative")
         source.identify(concurrency)
+        source.has_retry_delay = retry_delay is not None
         self._source, self._request_timeout, self._running = source, request_timeout, running
         self._lease_seconds, self._shutdown_timeout = lease_seconds, shutdown_timeout
         # Every message from its receive until the broker has confirmed its settlement.
         self._leases: dict[Message, Lease] = {}
-        self._outbox: list[Settlement] = []
-        self._overdue = OverdueSettlements(self._settle, source.batch_max, self._on_decided)
-        self._batch_limit = BatchLimit(source.batch_max)
-        self._polls = Polls()
-        # The requests with settlements, each with its lanes.
-        self._settling: dict[asyncio.Task[None], set[str]] = {}
-        # The requests that receive, each with its size.
-        self._requested: dict[asyncio.Task[None], int] = {}
+        self._concurrency = concurrency
+        batch_size = handler.size if isinstance(handler, Batched) else None
+        self._prefetch = Prefetch(concurrency, source.batch_max, prefetch, batch_size)
+        self._planner = Planner(self._prefetch)
+        self._settler = Settler(source, partial(self._exchange, Request("settle")))
+        self._stalls = Watcher(lease_seconds, self._is_behind, self._resize)
+        self._open: dict[asyncio.Task[None], Request] = {}
+        self._pause: asyncio.TimerHandle | None = None
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        arguments = source, start, concurrency, prefetch, retry_delay, timeout, self._enqueue, self._wake
+        arguments = source, start, self._prefetch, retry_delay, timeout, on_timeout, self._enqueue, self._wake
         self._dispatcher = (
             BatchDispatcher(handler, *arguments) if isinstance(handler, Batched) else Dispatcher(*arguments)
         )
+        # The worker command sets this. It returns when the process is about to exit.
+        self._before_exit: Callable[[], Awaitable[object]] | None = None
         self._has_run = self._are_handlers_done = False
         self._error: Exception | None = None
         self._failures = 0
@@ -131,6 +148,7 @@ class AsyncWorker:
             raise RuntimeError("a worker can run only once")
         self._has_run = True
         self._running.add(self)
+        (watchers := pacer().watchers).add(self._stalls)
         pump = asyncio.create_task(self._pump())
         try:
             await self._stopping.wait()
@@ -140,6 +158,7 @@ class AsyncWorker:
                 await self._shut_down(pump)
             finally:
                 self._running.discard(self)
+                watchers.discard(self._stalls)
                 self._stopped.set()
         if self._error:
             raise self._error
@@ -153,7 +172,24 @@ class AsyncWorker:
         """Changes how many handlers run at once. Lowering it interrupts none."""
         check_concurrency(concurrency)
         self._source.identify(concurrency)
-        self._dispatcher.resize(concurrency)
+        self._concurrency = concurrency
+        self._resize()
+
+    def _resize(self) -> None:
+        wanted = self._concurrency
+        self._dispatcher.resize(self._stalls.limit(wanted) if self._dispatcher.runs_tasks else wanted)
+
+    def _is_behind(self, with_settlements: bool) -> bool:
+        if with_settlements and (self._settler.unsent or self._is_settling()):
+            return True
+        # After an outage, the broker may still have a lease that the worker has given up.
+        leases = {
+            lease for each, lease in self._leases.items() if lease.holds(each) or self._settler.has_work
+        }
+        return any(lease.is_half_over() for lease in leases)
+
+    def _is_settling(self) -> bool:
+        return any(each.settles for each in self._open.values())
 
     async def _wait_for_handlers(self, seconds: float) -> None:
         if self._dispatcher.running:
@@ -162,28 +198,23 @@ class AsyncWorker:
     async def _shut_down(self, pump: asyncio.Task[None]) -> None:
         self.stop()
         try:
-            for batch in {handler: batch for batch, handler in self._dispatcher.running.items()}.values():
-                _log.warning("interrupting the handler of %r to shut down", batch.messages[0])
-            for batch in list(self._dispatcher.running):
-                batch.messages[0]._is_interrupted = not batch.lost.is_set()
-                self._dispatcher.interrupt(batch)
+            self._dispatcher.interrupt_all()
             await self._wait_for_handlers(_INTERRUPT_SECONDS)
+            if self._before_exit:
+                await self._before_exit()
+                self._dispatcher.abandon_jobs()
             self._are_handlers_done = True
             self._wake.set()
             # Time for one attempt at a hung node, and one at another.
-            deadline = monotonic() + _POLL_SECONDS + 2 * self._request_timeout
-            await asyncio.wait([pump], timeout=deadline - monotonic())
-            if self._overdue.sender:
-                await asyncio.wait([self._overdue.sender], timeout=deadline - monotonic())
+            await asyncio.wait([pump], timeout=_POLL_SECONDS + 2 * self._request_timeout)
         finally:
             if self._leases:
                 _log.warning("%d message(s) return only when their leases end", len(self._leases))
             for message, lease in self._leases.items():
                 lease.remove(message)
+                gate.remove(message)
             self._dispatcher.close()
-            tasks = [
-                task for task in (pump, *self._polls.open, *self._settling, self._overdue.sender) if task
-            ]
+            tasks = [pump, *self._open, *self._settler.retriers]
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -192,148 +223,103 @@ class AsyncWorker:
         if settlement.message._is_in_transaction:
             self._forget(settlement.message)
         else:
-            self._outbox.append(settlement)
+            settlement.message._outlasts_outage = True
+            self._settler.add(settlement)
         self._wake.set()
 
     def _forget(self, message: Message) -> None:
         self._leases.pop(message).remove(message)
+        gate.remove(message)
 
     async def _pump(self) -> None:
-        while self._outbox or self._settling or self._polls.open or not self._are_handlers_done:
+        while self._settler.has_work or self._open or not self._are_handlers_done:
             self._wake.clear()
-            self._start_settlements()
-            self._start_polls()
+            while request := self._planner.next(self._load(), monotonic()):
+                self._start_request(request)
             await self._wake.wait()
 
-    def _is_prompt(self) -> bool:
-        """Whether spare handlers receive beside the requests in flight, instead of sharing the next one."""
-        is_batching = self._polls.has_backlog and self._dispatcher.prefetches()
-        return self._dispatcher.is_divisible() and self._polls.allows_several() and not is_batching
-
-    def _wanted(self, parts: int = 1) -> int:
-        if self._stopping.is_set():
-            return 0
-        return self._dispatcher.wanted(list(self._requested.values()), parts)
-
-    def _start_settlements(self) -> None:
-        is_prompt = self._is_prompt()
-        limit = _SETTLING_MAX if is_prompt else 1
-        while len(self._settling) < limit and (settlements := self._take_settlements()):
-            # A receive with acks cannot wait for messages, so it is of use only under a backlog.
-            receives = self._polls.has_backlog if is_prompt else not self._requested
-            # A receive cannot carry results, and need not wait for them.
-            has_results = any(each.has_result for each in settlements)
-            count = self._wanted() if receives and not has_results else 0
-            task = self._start_request(partial(self._exchange, settlements, count, 0), count)
-            self._settling[task] = {
-                each.message.lane for each in settlements if each.message.lane is not None
-            }
-            if has_results and not is_prompt and not self._requested:
-                self._start_poll(1)
-
-    def _start_polls(self) -> None:
-        if not self._is_prompt():
-            if not self._requested and not self._settling:
-                self._start_poll(1)
+    def _load(self) -> Load:
+        outcomes, messages = self._settler.peek(), self._dispatcher.unfinished
+        # After a failure, a response is likelier to be lost, along with the messages that it has leased.
+        if outcomes and self._failures:
+            outcomes = "other"
         # Receives must not outrun their settlements.
-        elif len(self._outbox) < (1 if self._polls.has_backlog else self._source.batch_max):
-            for missing in range(self._polls.missing(self._dispatcher.spare_handlers()), 0, -1):
-                self._start_poll(1 if self._polls.has_backlog else missing)
+        is_ahead = len(self._leases) - messages >= _FINISHED_MAX or (
+            outcomes != "acks" and len(self._settler.unsent) >= self._concurrency and self._is_settling()
+        )
+        may_receive = not (is_ahead or self._pause or self._stopping.is_set())
+        return Load(messages, self._dispatcher.runs, self._open.values(), outcomes, may_receive)
 
-    def _start_poll(self, parts: int) -> None:
-        if count := self._wanted(parts):
-            offset = self._polls.next_offset()
-            self._polls.open[self._start_request(partial(self._long_poll, count, offset), count)] = offset
+    def _pause_receives(self, seconds: float) -> None:
+        def resume() -> None:
+            self._pause = None
+            self._wake.set()
 
-    def _start_request(self, request: Callable[[], Awaitable[object]], count: int) -> asyncio.Task[None]:
+        self._pause = self._pause or asyncio.get_running_loop().call_later(seconds, resume)
+
+    def _start_request(self, request: Request) -> None:
+        def on_late() -> None:
+            self._open[task] = Request("receive", request.size)
+            self._wake.set()
+
         async def run() -> None:
             try:
-                await request()
+                self._settler.finish(settlements, await self._exchange(request, settlements))
             finally:
-                for requests in self._polls.open, self._settling, self._requested:
-                    requests.pop(task, None)
-                self._wake.set()
+                del self._open[task]
+                if timer:
+                    timer.cancel()
 
+        settlements = self._settler.take() if request.settles else []
         # An eager task factory would run the request before it is registered.
         task = asyncio.Task(run())
-        if count:
-            self._requested[task] = count
-        return task
+        timer = task.get_loop().call_later(_LATE_SECONDS, on_late) if settlements else None
+        self._open[task] = request
 
-    async def _long_poll(self, count: int, offset: int) -> None:
-        started = monotonic()
-        # A retry does not wait, so it succeeds even if every long poll is cut off.
-        if await self._exchange([], count, 0 if self._failures else _POLL_SECONDS, offset):
-            return
-        await asyncio.sleep(started + _POLL_PAUSE - monotonic())
-        if self._polls.failed_at >= started and len(self._requested) > 1 and not self._stopping.is_set():
-            # Reporting a lost receive must not wait for the other polls.
-            await self._exchange([], count, 0)
-
-    def _take_settlements(self) -> list[Settlement]:
-        taken: list[Settlement] = []
-        rest: list[Settlement] = []
-        # A lane's settlements keep their order: only its first unsettled message can be dead-lettered.
-        passed_over = {lane for lanes in self._settling.values() for lane in lanes}
-        room = _RESULTS_BYTES_MAX
-        for settlement in self._outbox:
-            lane = settlement.message.lane
-            mixes = not taken or self._source.mixes_verbs or settlement.verb == taken[0].verb
-            fits = mixes and len(taken) < self._batch_limit.count
-            if fits and room > 0 and lane not in passed_over:
-                room -= len(settlement.message._result)
-                taken.append(settlement)
-            else:
-                rest.append(settlement)
-                if lane is not None:
-                    passed_over.add(lane)
-        self._outbox = rest
-        return taken
-
-    async def _exchange(self, settlements: list[Settlement], count: int, wait: int, offset: int = 0) -> bool:
-        """Makes one request, and backs off if it fails. Returns whether messages came."""
-        error: LanewayError | None
-        messages: list[Message] = []
-        failures = self._failures
+    async def _exchange(self, request: Request, settlements: list[Settlement]) -> list[Settlement]:
+        """Makes one request, and returns the settlements that must be sent again."""
+        started, failures = monotonic(), self._failures
+        wait = _POLL_SECONDS if request.kind == "poll" else 0
+        one_per_group = self._prefetch.wants_one_per_group
         try:
-            # After a failure, a response is likelier to be lost, along with the messages that it has leased.
-            count = 0 if settlements and self._failures else count
             rejections, messages = await self._source.exchange(
-                settlements, count, self._lease_seconds, wait, self._dispatcher.wants_one_per_group(), offset
+                settlements, request.size, self._lease_seconds, wait, one_per_group, request.node
             )
-            if count:
-                self._polls.on_response(count, len(messages))
-            error = self._confirm(settlements, rejections)
-            self._batch_limit.on_success()
-        except LanewayError as failure:
-            if failure.status == 413 and settlements:
-                self._batch_limit.on_too_large(len(settlements))
-                self._put_back(settlements if len(settlements) > 1 else self._shrink(settlements[0]))
-                return False
-            if failure.status == 400 and any(each.details for each in settlements):
-                # A broker before 0.4 does not know the details.
-                return await self._exchange([replace(each, details=None) for each in settlements], 0, 0)
-            error = failure
-            if _is_transient(error):
-                self._put_back(settlements)
+            self._settler.limit.on_success()
+            again = self._confirm(settlements, rejections)
+            if request.size:
+                self._failures = 0
+                self._planner.on_response(request.size, len(messages), monotonic())
+            if messages:
+                self._accept(messages, max(0, monotonic() - started - wait))
+            elif not settlements:
+                await asyncio.sleep(started + _POLL_PAUSE - monotonic())
+            return again
+        except LanewayError as error:
+            if request.size and is_transient(error):
+                self._planner.on_failure(error.code, monotonic())
+                # Requests that fail together count once.
+                self._failures = failures + 1
+                self._pause_receives(backoff(self._failures, error))
+            return self._on_error(settlements, error)
         except Exception as unexpected:
             self._end_with(unexpected)
-            return False
-        if messages:
-            self._accept(messages)
-        if error:
-            self._report(error)
-            self._polls.on_failure(error.code)
-            # Requests that fail together count once.
-            self._failures = failures + 1
-            await asyncio.sleep(backoff(self._failures, error))
-        else:
-            self._failures = 0
-        return bool(messages)
+            return []
+        finally:
+            self._wake.set()
 
-    async def _settle(self, settlements: Sequence[Settlement]) -> Rejections:
-        rejections, _ = await self._source.exchange(settlements, 0, self._lease_seconds, 0, False)
-        return rejections
+    def _on_error(self, settlements: list[Settlement], error: LanewayError) -> list[Settlement]:
+        if error.status == 413 and settlements:
+            self._settler.limit.on_too_large(len(settlements))
+            return settlements if len(settlements) > 1 else self._shrink(settlements[0])
+        if error.status == 400 and any(each.details for each in settlements):
+            # A broker before 0.4 does not know the details.
+            return [replace(each, details=None) for each in settlements]
+        if error.status in (400, 409) and any(each.verb == "release" and each.delay for each in settlements):
+            # The suspect may be from another cluster, and this one below feature level 8.
+            return [replace(each, delay=None) for each in settlements]
+        self._report(error)
+        return [each.retried() for each in settlements] if is_transient(error) else []
 
     def _shrink(self, settlement: Settlement) -> list[Settlement]:
         """What to send in place of a settlement that is too large by itself."""
@@ -349,27 +335,33 @@ class AsyncWorker:
         self._forget(message)
         return []
 
-    def _accept(self, messages: list[Message]) -> None:
+    def _accept(self, messages: list[Message], age: float) -> None:
+        source = self._source
         lease = Lease(
-            self._source, messages, self._lease_seconds, self._request_timeout, self._lose, self._report
+            source, messages, self._lease_seconds, self._request_timeout, self._lose, self._report, age
         )
         self._leases.update(dict.fromkeys(messages, lease))
+        self._prefetch.on_received(
+            sum(len(each._serialized()) for each in messages) / len(messages),
+            lease.batches[messages[-1]].lane is not None,
+            source.hints["mayPrefetch"],
+            bool(source.hints.get("onePerGroup")),
+        )
+        refused = gate.screen(messages) if source.isolates_suspects else set()
+        if refused:
+            self._pause_receives(_GIVE_BACK_PAUSE)
         for batch in dict.fromkeys(lease.batches.values()):
-            self._dispatcher.add(batch)
+            self._dispatcher.add(batch, refused)
 
-    def _confirm(
-        self, settlements: list[Settlement], rejections: Sequence[LanewayError | None]
-    ) -> LanewayError | None:
-        """Returns an error if some settlements must be sent again."""
-        again, error = [], None
+    def _confirm(self, settlements: list[Settlement], rejections: Rejections) -> list[Settlement]:
+        again = []
         for settlement, rejection in zip(settlements, rejections, strict=True):
-            if rejection and rejection.retryable:
-                again.append(settlement)
-                error = rejection
+            if rejection and is_undecided(rejection):
+                again.append(settlement.retried())
+                self._report(rejection)
             else:
                 self._on_decided(settlement, rejection)
-        self._put_back(again)
-        return error
+        return again
 
     def _on_decided(self, settlement: Settlement, rejection: LanewayError | None) -> None:
         message = settlement.message
@@ -383,29 +375,19 @@ class AsyncWorker:
                 self._lose(batch.messages[0])
         self._forget(message)
 
-    def _put_back(self, settlements: list[Settlement]) -> None:
-        """Queues settlements for another attempt."""
-        again = []
-        for settlement in settlements:
-            lease = self._leases[settlement.message]
-            if lease.holds(settlement.message) and not lease.is_overdue:
-                again.append(settlement)
-            elif settlement.verb == "ack" or not settlement.message._popped:
-                self._overdue.add(settlement)
-            else:
-                # In a lane queue it could overtake an ack, and fail the messages before its own.
-                self._forget(settlement.message)
-        self._outbox[:0] = again
-
     def _lose(self, message: Message) -> None:
         batch = self._leases[message].batches[message]
         # A renewal also fails for a message that was settled a moment ago, by the worker or a transaction.
         if not batch.lost.is_set() and message in batch.messages and not message._is_in_transaction:
             _log.warning("lost the lease of %r", message)
+            if self._leases[message].is_overdue and batch in self._dispatcher.running:
+                batch.messages[0]._interruption = "the worker lost its lease"
+            # Its handler may never end.
+            gate.remove(message)
             self._dispatcher.interrupt(batch)
 
     def _report(self, error: LanewayError) -> None:
-        if not _is_transient(error):
+        if not is_transient(error):
             self._end_with(error)
         elif monotonic() >= self._log_at and not error._is_cut_poll:
             self._log_at = monotonic() + _LOG_INTERVAL
@@ -423,7 +405,3 @@ def _refusal(settlement: Settlement, rejection: LanewayError) -> str | None:
     if settlement.has_result and rejection.code == "payload_too_large":
         return f"payload_too_large: {rejection}"
     return None
-
-
-def _is_transient(error: LanewayError) -> bool:
-    return error.retryable or error.code in ("storage_full", "queue_deleted")

@@ -7,7 +7,7 @@ import copy
 import logging
 import threading
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from time import monotonic
 from typing import Any
@@ -15,7 +15,7 @@ from typing import Any
 from .. import _durations, _sentry
 from .._errors import Postpone
 from .._message import Message
-from .dispatcher import Dispatcher
+from .dispatcher import Dispatcher, error_of
 from .leases import Batch
 from .outcomes import UNCOMMITTED, check_handler, fail
 from .source import Settlement
@@ -70,20 +70,6 @@ class BatchDispatcher(Dispatcher):
         self._calls: dict[asyncio.Future[None], set[Batch]] = {}
         self._soon: asyncio.Handle | None = None
 
-    def is_divisible(self) -> bool:
-        return False
-
-    def _room(self, requested: Sequence[int], parts: int) -> int:
-        extra = self._prefetch or (self._size if self._may_prefetch() else 0)
-        room = self._concurrency * self._size + extra - (self._held - self._held_in_delay) - sum(requested)
-        if room <= 0:
-            return 0
-        # A lane gives no more until its messages are settled, so a small receive would hide its backlog.
-        return min(room if self._is_ordered is False else self._size, self._source.batch_max)
-
-    def wants_one_per_group(self) -> bool:
-        return False
-
     def close(self) -> None:
         for task in self.running.values():
             task.cancel()
@@ -106,7 +92,7 @@ class BatchDispatcher(Dispatcher):
         self._soon = None
         if self._review:
             self._review.cancel()
-        while self._ready and self._busy < self._concurrency:
+        while self._ready and self._busy < self._prefetch.concurrency:
             left = min(batch.received for batch in self._ready) + self._wait - monotonic()
             if left > 0 and sum(len(batch.messages) for batch in self._ready) < self._size:
                 self._review = asyncio.get_running_loop().call_later(left, self._dispatch)
@@ -150,21 +136,27 @@ class BatchDispatcher(Dispatcher):
         for batch, message in part:
             message._lost, message._sentry_scopes = batch.lost, call._sentry_scopes
             message._reset()
-        future = self._start(call)
+        future = self._launch(call)
         self._calls[future] = {batch for batch, _ in part}
         await asyncio.wait([future], timeout=self._timeout)
+        timeout = self._timeout or 0
+        while not future.done() and (left := call._timeout_from + timeout - monotonic()) > 0:
+            await asyncio.wait([future], timeout=min(left, timeout))
         if any(message._is_in_transaction for message in messages):
             await asyncio.wait([future])
         del self._calls[future]
         if future.done():
-            return asyncio.CancelledError() if future.cancelled() else future.exception()
+            return error_of(future)
         # The handler may run on. It keeps these messages, with lost leases, and later calls get copies.
         for at, (batch, message) in enumerate(part):
             part[at] = batch, copy.copy(message)
             if not message.lease_lost:
                 batch.lost.set()
                 batch.lost = threading.Event()
-        return self._abandon(future, self._timeout or 0)
+        error = self._cancel_late(future, messages[0], timeout, self._on_timeout == "wait")
+        if self._on_timeout == "wait":
+            await asyncio.wait([future])
+        return error
 
     def _conclude(
         self, batch: Batch, message: Message, error: BaseException | None, unsettled: Counter[Batch]

@@ -11,7 +11,7 @@ from .._errors import LanewayError
 from .._message import UNPARSED, Message
 from .._receives import Receives
 from .._transport import Transport, escape, in_halves, new_id
-from .source import NO_HINTS, WANT_HINTS, Rejections, Settlement, identity
+from .source import NO_HINTS, WANT_HINTS, Rejections, Settlement, Verb, identity
 
 if TYPE_CHECKING:
     from .. import _wire as wire
@@ -28,14 +28,13 @@ _FINAL_ACK_ERRORS = (
     "dlq rejected",
 )
 
-_ACK_STATUS = {"ack": "completed", "release": "retry", "nack": "failed", "dead-letter": "dlq"}
-
 
 class LaneSource:
     batch_max = 500
     mixes_verbs = True
     delays_retries = False
     hints = NO_HINTS
+    isolates_suspects = has_retry_delay = overrides_retry = False
 
     def __init__(self, transport: Transport, queue: str, group: str, start: str) -> None:
         if start not in ("oldest", "new"):
@@ -150,13 +149,26 @@ def popped(message: Message) -> wire.Message:
     return message._popped
 
 
+def _status(verb: Verb) -> str:
+    match verb:
+        case "ack":
+            return "completed"
+        case "release":
+            return "retry"
+        # Only a job can sleep.
+        case "nack" | "sleep":
+            return "failed"
+        case "dead-letter":
+            return "dlq"
+
+
 def _ack(settlement: Settlement) -> wire.AckRequest:
     item = popped(settlement.message)
     ack: wire.AckRequest = {
         "transactionId": item["transactionId"],
         "partitionId": item["partitionId"],
         "leaseId": item["leaseId"],
-        "status": _ACK_STATUS[settlement.verb],
+        "status": _status(settlement.verb),
     }
     if settlement.error is not None:
         ack["error"] = settlement.error

@@ -31,7 +31,8 @@ class Batch:
     # Those without an outcome, in order. The first may be running.
     messages: deque[Message] = field(default_factory=deque)
     lost: threading.Event = field(default_factory=threading.Event)
-    received: float = field(default_factory=monotonic)
+    received: float = field(default_factory=lambda: monotonic())
+    started: float = 0.0
 
 
 class Lease:
@@ -45,7 +46,9 @@ class Lease:
         request_timeout: float,
         on_lost: Callable[[Message], None],
         on_error: Callable[[LanewayError], None],
+        age: float = 0,
     ) -> None:
+        """`age` is how long ago the broker may have leased them, if its response was late."""
         self._source, self._seconds = source, seconds
         self._on_lost, self._on_error = on_lost, on_error
         # A hung node must leave time to try another.
@@ -63,11 +66,15 @@ class Lease:
         # No renewal has succeeded for the length of the lease.
         self.is_overdue = False
         self._loop = asyncio.get_running_loop()
-        self._expiry = self._loop.call_later(seconds, self._expire)
+        # The request may have been late instead, so one renewal gets its chance.
+        self._expiry = self._loop.call_later(max(seconds - age, seconds / 3), self._expire)
         self._renewal = asyncio.create_task(self._renew())
 
     def holds(self, message: Message) -> bool:
         return message in self._messages
+
+    def is_half_over(self) -> bool:
+        return self._expiry.when() - self._loop.time() <= self._seconds / 2
 
     def remove(self, message: Message) -> None:
         self._messages.pop(message, None)
@@ -95,7 +102,9 @@ class Lease:
     async def _renew(self) -> None:
         failures, interval = 0, min(self._seconds / 3, _INTERVAL_MAX)
         while self._messages:
-            await asyncio.sleep(min(backoff(failures), self._seconds / 6) if failures else interval)
+            # It counts from the start of the lease, because the loop may have been blocked since.
+            due = self._expiry.when() - self._seconds + interval - self._loop.time()
+            await asyncio.sleep(min(backoff(failures), self._seconds / 6) if failures else due)
             messages, started = list(self._messages), self._loop.time()
             try:
                 rejections = await self._source.renew(messages, self._seconds, self._request_timeout)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import secrets
 from collections.abc import Sequence
+from time import monotonic
 from typing import TYPE_CHECKING
 
-from .. import _errors, _json
+from .. import _errors, _json, _retries
 from .._errors import LanewayError
 from .._message import Message
 from .._receives import Receives
@@ -17,12 +19,17 @@ from .source import NO_HINTS, WANT_HINTS, Rejections, Settlement, identity
 if TYPE_CHECKING:
     from .. import _wire as wire
 
+# How soon a worker notices a change of its queue's retry policy.
+_RETRY_READ_SECONDS = 60
+
 
 class MessageSource:
     batch_max = 100
     mixes_verbs = False
     delays_retries = True
     hints = NO_HINTS
+    isolates_suspects = has_retry_delay = overrides_retry = False
+    _retry_read_at = -math.inf
 
     def __init__(self, transport: Transport, queue: str) -> None:
         self.queue, self._transport = queue, transport
@@ -70,7 +77,18 @@ class MessageSource:
             )
         if response["messages"]:
             self.hints = response.get("hints") or NO_HINTS
+            if self.has_retry_delay and not self.hints["needsBackoff"]:
+                await self._read_retry(lease)
         return _rejections(response.get("acks") or []), [self._message(item) for item in response["messages"]]
+
+    async def _read_retry(self, lease: int) -> None:
+        if monotonic() - self._retry_read_at >= _RETRY_READ_SECONDS:
+            self._retry_read_at = monotonic()
+            # A key may be allowed to use a queue, and not to read its settings.
+            with contextlib.suppress(LanewayError):
+                seconds = min(self._transport.settings.timeout, lease / 3)
+                info = await self._transport.request("GET", self._path, seconds=seconds, is_optional=True)
+                self.overrides_retry = info.get("retry") == _retries.JOB_RETRY
 
     async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
         changes: list[wire.VisibilityChange] = [
@@ -111,10 +129,19 @@ class MessageSource:
 
 
 def _entry(settlement: Settlement) -> str | wire.Nack:
-    if settlement.verb == "sleep":
-        return {"receipt": settlement.message._receipt, "delay": math.ceil(settlement.delay or 0)}
-    if settlement.error is None:
-        return settlement.message._receipt
+    receipt, delay = settlement.message._receipt, math.ceil(settlement.delay or 0)
+    match settlement.verb:
+        case "ack":
+            return receipt
+        case "release":
+            return {"receipt": receipt, "delay": delay} if delay else receipt
+        case "sleep":
+            return {"receipt": receipt, "delay": delay}
+        case "nack" | "dead-letter":
+            return _failure(settlement)
+
+
+def _failure(settlement: Settlement) -> wire.Nack:
     nack: wire.Nack = {"receipt": settlement.message._receipt, "error": settlement.error}
     if settlement.delay is not None:
         nack["delay"] = math.ceil(settlement.delay)

@@ -17,6 +17,10 @@ _jobs_log = logging.getLogger("laneway.jobs")
 
 _ERROR_CHARS_MAX = 1024
 
+# The broker gives back an attempt whose error starts like this.
+UNKNOWN_JOB = 'unknown job "'
+# It does so until the job has had so many deliveries, unless its limit is a queue's that allows a retry.
+_UNKNOWN_DELIVERIES = 10
 UNCOMMITTED = "the handler returned without committing its transaction"
 _NO_GENERATOR = "a handler must not be a generator, which would never run"
 
@@ -49,6 +53,10 @@ def check_result(result: object) -> None:
         raise TypeError(_NO_GENERATOR)
 
 
+def is_unknown_job(error: BaseException | None) -> bool:
+    return isinstance(error, Failed) and (error.text or "").startswith(UNKNOWN_JOB)
+
+
 def fail(message: Message, error: BaseException, backoff: float | None) -> Settlement:
     """Decides what becomes of a message whose handler has raised, and logs the error."""
     if message._job and message._job.get("hasBackoff"):
@@ -57,7 +65,10 @@ def fail(message: Message, error: BaseException, backoff: float | None) -> Settl
         backoff = _retries.delay_after(message.attempt, message._backoff)
     failure = _settlement_of(message, error, backoff)
     is_spent = message._attempts_max and message._starts >= message._attempts_max
-    if failure.verb == "nack" and (is_spent or message._gives_up):
+    if is_unknown_job(error):
+        if message._last_attempt == 1 or (message._job or {}).get("maxAttempts"):
+            message._last_attempt = max(message._last_attempt or 0, _UNKNOWN_DELIVERIES)
+    elif failure.verb == "nack" and (is_spent or message._gives_up):
         failure.verb, failure.delay = "dead-letter", None
     # The broker would deliver it again at once.
     if failure.verb == "dead-letter" and not message._can_dead_letter:
@@ -103,6 +114,9 @@ def _settlement_of(message: Message, error: BaseException, backoff: float | None
         return Settlement(message, "sleep", delay=error.delay)
     if isinstance(error, Sleep):
         return Settlement(message, "nack", "cannot sleep: only a job of a standard queue can", backoff)
+    if isinstance(error, RetryAfter) and (cause := error.__cause__) is not None:
+        text = f"{_describe(error)}: {_describe(cause, f'{type(cause).__name__}: ')}"
+        return Settlement(message, "nack", text[:_ERROR_CHARS_MAX], error.delay, details_of(cause))
     if isinstance(error, RetryAfter):
         return Settlement(message, "nack", _describe(error), error.delay)
     if isinstance(error, DeadLetter):

@@ -1,4 +1,4 @@
-"""How many long polls a worker keeps open, and at which nodes.
+"""Decides which requests a worker starts. `docs/api/efficient-clients.md` states the rules.
 
 A poll that waits at a partition's leader shares the commit of the send. So a worker that keeps up divides its
 spare handlers among polls at several nodes. Under a backlog, few large requests cost less.
@@ -6,13 +6,16 @@ spare handlers among polls at several nodes. Under a backlog, few large requests
 
 from __future__ import annotations
 
-import asyncio
 import math
-from time import monotonic
+from collections.abc import Collection
+from typing import Literal, NamedTuple
+
+from .prefetch import Prefetch
 
 _NODES_MAX = 3
 # Two for each node, so that one waits while the other leases.
 _POLLS_MAX = 2 * _NODES_MAX
+SPREAD_SETTLES_MAX = 4
 # A worker keeps one poll after this long without a message, and for this long after a failure.
 _RECENT_SECONDS = 10.0
 # A response of this size suggests a backlog, as a full one does.
@@ -20,38 +23,80 @@ _LARGE_RESPONSE = 8
 # So many such responses show a backlog. Any other response cancels two.
 _BACKLOG_SCORE = 3
 
+# What waits to be sent. A receive can carry only "acks".
+Outcomes = Literal["acks", "other"] | None
 
-class Polls:
-    def __init__(self) -> None:
-        # Each with its node, counted from the client's current one.
-        self.open: dict[asyncio.Task[None], int] = {}
-        self._nodes = _NODES_MAX
-        self._score = _BACKLOG_SCORE
-        self._delivered_at = self.failed_at = -math.inf
+
+class Request(NamedTuple):
+    kind: Literal["poll", "receive", "ackAndReceive", "settle"]
+    size: int = 0
+    # Counted from the client's current node.
+    node: int = 0
 
     @property
-    def has_backlog(self) -> bool:
-        return self._score >= _BACKLOG_SCORE
+    def settles(self) -> bool:
+        return self.kind in ("ackAndReceive", "settle")
 
-    def allows_several(self) -> bool:
-        return self.failed_at <= monotonic() - _RECENT_SECONDS < self._delivered_at
 
-    def missing(self, spare: int) -> int:
-        """How many more polls so many spare handlers can use."""
-        return min(max(spare, 1), _POLLS_MAX) - len(self.open)
+class Load(NamedTuple):
+    # The unfinished messages, and the runs that they form. A run needs one handler.
+    messages: int
+    runs: int
+    open: Collection[Request]
+    outcomes: Outcomes
+    may_receive: bool
 
-    def next_offset(self) -> int:
-        return min(range(self._nodes), key=list(self.open.values()).count)
 
-    def on_response(self, asked: int, received: int) -> None:
+class Planner:
+    def __init__(self, prefetch: Prefetch) -> None:
+        self._prefetch = prefetch
+        self._nodes = _NODES_MAX
+        self._score = _BACKLOG_SCORE
+        self._delivered_at = self._failed_at = -math.inf
+        self._has_failed = False
+
+    def on_response(self, asked: int, received: int, now: float) -> None:
         """Takes the result of any receive."""
         change = 1 if received >= min(asked, _LARGE_RESPONSE) else -2
         self._score = min(max(self._score + change, 0), 2 * _BACKLOG_SCORE)
+        self._has_failed = False
         if received:
-            self._delivered_at = monotonic()
+            self._delivered_at = now
 
-    def on_failure(self, code: str) -> None:
+    def on_failure(self, code: str, now: float) -> None:
         if code in ("standby", "superseded"):
             # The addresses include a site that does not serve, which its probes do not show.
             self._nodes = 1
-        self.failed_at = monotonic()
+        self._has_failed = True
+        self._failed_at = now
+
+    def next(self, load: Load, now: float) -> Request | None:
+        """The worker starts the request, and asks again until there is none."""
+        has_backlog = self._score >= _BACKLOG_SCORE
+        is_active = self._failed_at <= now - _RECENT_SECONDS < self._delivered_at
+        spreads = is_active and self._prefetch.is_divisible and not (has_backlog and self._prefetch.is_on)
+        may_settle = sum(each.settles for each in load.open) < (SPREAD_SETTLES_MAX if spreads else 1)
+        receive = self._next_receive(load, spreads, has_backlog) if load.may_receive else None
+        if receive and receive.size and (may_settle or not receive.settles):
+            return receive
+        return Request("settle") if load.outcomes and may_settle else None
+
+    def _next_receive(self, load: Load, spreads: bool, has_backlog: bool) -> Request | None:
+        sizes = [each.size for each in load.open if each.size]
+        polls = [each.node for each in load.open if each.kind == "poll"]
+
+        def size(parts: int = 1) -> int:
+            return self._prefetch.next(load.messages, load.runs, sum(sizes), parts)
+
+        # Reporting a lost receive must not wait for the polls.
+        if not spreads and len(sizes) > (len(polls) if self._has_failed else 0):
+            return None
+        # A receive with acks cannot wait, so beside polls it is of use only under a backlog.
+        if load.outcomes == "acks" and (has_backlog or not spreads):
+            return Request("ackAndReceive", size())
+        if not spreads:
+            # A retry does not wait, so it succeeds even if every long poll is cut off.
+            return Request("receive" if self._has_failed else "poll", size())
+        missing = min(max(self._prefetch.concurrency - load.runs, 1), _POLLS_MAX) - len(polls)
+        node = min(range(self._nodes), key=polls.count)
+        return Request("poll", size(1 if has_backlog else missing), node) if missing > 0 else None

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal, Protocol
 from urllib.parse import urlencode
 
-from .._errors import LanewayError
+from .._errors import LanewayError, is_disk_full
 from .._failures import ErrorDetails
 from .._message import Message
 
@@ -32,10 +32,23 @@ class Settlement:
     error: str | None = None
     delay: float | None = None
     details: ErrorDetails | None = None
+    failures: int = 0
+    progress_refusals: int = 0
+
+    def retried(self) -> Settlement:
+        return replace(self, failures=self.failures + 1)
 
     @property
     def has_result(self) -> bool:
         return self.verb == "ack" and bool(self.message._result)
+
+
+def is_undecided(rejection: LanewayError) -> bool:
+    return rejection.retryable or is_disk_full(rejection)
+
+
+def is_transient(error: LanewayError) -> bool:
+    return is_undecided(error) or error.code == "queue_deleted"
 
 
 class BatchLimit:
@@ -61,6 +74,12 @@ class Source(Protocol):
     delays_retries: bool
     # From the last response with messages.
     hints: wire.WorkerHints
+    # Whether its messages are named jobs that run in this process.
+    isolates_suspects: bool
+    # Whether the program has given the worker a `retry_delay`.
+    has_retry_delay: bool
+    # Whether that replaces the queue's retry policy, because the policy is only the libraries' default.
+    overrides_retry: bool
 
     def identify(self, concurrency: int) -> None:
         """Makes receives and renewals name the worker, so that the console and `ctl` can list it."""

@@ -18,5 +18,7 @@ class Command(BaseCommand):
         _command.add_flags(parser)
 
     def handle(self, *, modules: list[str], **options: Any) -> None:
-        if status := _command.run(Namespace(modules=[DJANGO_MODULES, *modules], **options)):
+        args = Namespace(modules=[DJANGO_MODULES, *modules], **options)
+        # After `call_command`, the process may live on.
+        if status := _command.run(args, exits=self._called_from_command_line):
             sys.exit(status)

@@ -1,0 +1,162 @@
+"""The worker's rules on a virtual clock. LANEWAY_TEST_SEED replays a seed; LANEWAY_TEST_SEEDS runs more."""
+
+import logging
+import os
+import random
+
+import pytest
+from sim import BAD, Simulation, runs
+from sim_broker import Record
+
+# A fixture clears these variables before each test.
+SEED, SEEDS = os.environ.get("LANEWAY_TEST_SEED"), os.environ.get("LANEWAY_TEST_SEEDS")
+
+ACTS = ["raise", "fail", "give up", "retry after", "postpone", "sleep", "progress", "hang", "thread"]
+BLOCKING = ["block", "await, block"]
+
+
+def draw_job(draw, act):
+    record = Record(act, draw.choice([0, 0.01, 1, 8]), due=draw.choice([0, 0, draw.uniform(0, 30)]))
+    record.name = draw.choice(["work"] * 6 + ["once", "new"])
+    record.limit = None if record.name == "once" else draw.choice([None, None, 1, 1, 3])
+    record.group, record.unique = draw.choice([(None, False)] * 3 + [("a", False), (None, True)])
+    if act in BLOCKING:
+        record.seconds = draw.choice([0.5, 5, 9])
+    elif act == "hang":
+        record.name, record.seconds = draw.choice(["retry", "wait"]), 30
+    elif act == "crash":
+        record.seconds, record.limit = 0.5, 5
+    elif act == "thread":
+        record.seconds = 50
+    return record
+
+
+def scenario(seed):
+    """Each seed has only some of the features, so that they do not mask each other."""
+    draw = random.Random(seed)
+
+    def some(choices, share=0.4):
+        return [each for each in choices if draw.random() < share]
+
+    acts = ["return", *some(ACTS), *some(["sleep", "thread"], 0.3) * 3, *some(BLOCKING, 0.2) * 8]
+    records = [draw_job(draw, act) for act in some(["crash"], 0.25) + draw.choices(acts, k=16)]
+    if draw.random() < 0.25:
+        records += [Record(act, queue="rows", limit=1000) for act in ["return"] * 7 + [BAD[0]]]
+    names = some(["deploy", "deploy", "cancel", "resize", "low_disk"], 0.3)
+    names += some([draw.choice(["outage", "cut_off"])], 0.6)
+    events = [(draw.uniform(0.1, draw.choice([1, 8, 40])), name) for name in names]
+    return Simulation(records, events, some([413, 429, 503, 507, "lost", "late"]), seed)
+
+
+def test_the_rules_hold(caplog):
+    caplog.set_level(logging.INFO if SEED else logging.CRITICAL, "laneway")
+    first = int(SEED or 0)
+    for seed in range(first, first + int(SEEDS or (1 if SEED else 50))):
+        try:
+            scenario(seed).run()
+        except BaseException:
+            print(f"replay with LANEWAY_TEST_SEED={seed}")
+            raise
+
+
+def test_a_seed_replays():
+    def trace(seed):
+        return [(each.record.id, each.started, each.end) for each in scenario(seed).run().broker.deliveries]
+
+    assert [trace(seed) for seed in range(3)] == [trace(seed) for seed in range(3)]
+
+
+def many(count, *arguments, **fields):
+    return [Record(*arguments, **fields) for _ in range(count)]
+
+
+def states(records):
+    return {each.state for each in records}
+
+
+def overlap(deliveries):
+    return max(each.started for each in deliveries) < min(each.finished for each in deliveries)
+
+
+@pytest.mark.parametrize(("act", "repeats"), [("block", 0), ("await, block", 0), ("block in a task", 8)])
+def test_forty_jobs_that_block_succeed(act, repeats):
+    Simulation(jobs := many(40, act, 5)).run()
+    assert states(jobs) == {"succeeded"}
+    assert sum(len(runs(each)) for each in jobs) <= 40 + repeats
+
+
+@pytest.mark.parametrize(("stall", "seconds"), [(5, 1), (20, 20)])
+def test_a_thousand_handlers_wait_at_once_after_a_stall(stall, seconds):
+    jobs = many(1000, "return", seconds, due=1)
+    Simulation([Record("block", stall), *jobs], concurrency=1000).run()
+    assert overlap([runs(each)[0] for each in jobs])
+
+
+@pytest.mark.parametrize("act", BLOCKING)
+def test_waiting_for_a_renewal_does_not_time_a_handler_out(act):
+    Simulation(jobs := many(8, act, 2.5), timeout=5).run()
+    assert [len(each.deliveries) for each in jobs] == [1] * 8
+
+
+@pytest.mark.parametrize("attempts", [3, 10])
+def test_only_the_job_that_crashes_is_a_dead_letter(attempts):
+    bad, good = Record("crash", 1, limit=attempts), many(7, "return", 5, limit=attempts)
+    Simulation([bad, *good]).run()
+    assert (bad.state, states(good)) == ("dead", {"succeeded"})
+
+
+def test_one_kill_costs_no_concurrency():
+    Simulation(jobs := many(8, "return", 5), [(1, "kill")]).run()
+    assert overlap([runs(each)[1] for each in jobs])
+
+
+def test_only_last_attempts_wait_for_a_suspect():
+    suspect, last, other = Record("return", 9, expiries=2), Record("return", 1, limit=1), Record("return", 1)
+    Simulation([suspect, last, other]).run()
+    assert overlap(runs(suspect) + runs(other)) and not overlap(runs(suspect) + runs(last))
+
+
+def test_a_suspect_that_waits_for_a_long_last_attempt_lets_others_pass():
+    long, suspect, short = (
+        Record("return", 60, limit=1),
+        Record("return", 1, expiries=2),
+        Record("return", 1, limit=1, due=5),
+    )
+    Simulation([long, suspect, short]).run()
+    assert overlap(runs(long) + runs(short)) and not overlap(runs(long) + runs(suspect))
+
+
+def test_deploys_use_no_attempt_and_repeat_no_only_attempt():
+    twice, once = Record("thread", 600, limit=2), Record("thread", 600, limit=1)
+    Simulation([twice, once], [(10, "deploy"), (100, "deploy")]).run()
+    assert [each.end for each in runs(twice)] == ["release", "release", "ack"]
+    assert (len(runs(once)), once.error) == (1, "interrupted by shutdown")
+
+
+@pytest.mark.parametrize("name", ["retry", "wait"])
+def test_a_call_that_hangs_is_logged_and_retried(name, caplog):
+    Simulation([job := Record("hang", 45, name, unique=True)]).run()
+    first, second = runs(job)
+    assert (job.state, second.started >= first.started + 45) == ("succeeded", name == "wait")
+    assert "timed out after 2 s" in job.error and "runs on after its timeout" in caplog.text
+
+
+@pytest.mark.parametrize(("events", "state"), [([(5, "deploy")], "succeeded"), ([], "dead")])
+def test_an_unknown_job_waits_for_a_deploy_but_not_for_ever(events, state, caplog):
+    Simulation([job := Record("return", name="new", limit=1)], events, retry_delay=0).run()
+    assert job.state == state and "last time" not in caplog.text
+
+
+@pytest.mark.parametrize(("event", "seconds"), [("outage", 1), ("outage", 35), ("low_disk", 1)])
+def test_a_sleep_arrives_and_holds_up_no_other_job(event, seconds):
+    sleeper, other = Record("sleep", seconds), Record("return")
+    Simulation([sleeper, other], [(0.5, event)], concurrency=1).run()
+    assert [each.end for each in runs(sleeper)] == ["sleep", "ack"]
+    assert event == "outage" or runs(other)[0].started < 2
+
+
+@pytest.mark.parametrize("event", ["outage", "cut_off"])
+def test_an_only_attempt_outlasts_its_lease_unless_it_has_a_key(event):
+    jobs = [Record("return", 35, limit=1, **key) for key in ({}, {"unique": True}, {"group": "a"})]
+    Simulation([*jobs, Record("return", due=50)], [(1, event)]).run()
+    assert [[run.job.cancelled for run in runs(each)] for each in jobs] == [[False], [True], [True]]
