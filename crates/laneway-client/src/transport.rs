@@ -337,28 +337,45 @@ impl Client {
     }
 
     async fn exchange(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
+        if self.tracker.is_none() {
+            return self.round_trip(request).await;
+        }
+        let repeat = request.try_clone();
+        let mut answer = self.round_trip(request).await?;
+        let mut is_final = answer.is_optional;
+        if !is_final
+            && answer.is_404_page()
+            && let Some(repeat) = repeat
+            && self.proxy_replaces_404().await
+        {
+            // The first page may have come from a reload that has just ended.
+            answer = self.round_trip(repeat).await?;
+            is_final = answer.is_404_page();
+        }
+        self.observe(&answer, is_final)?;
+        Ok(answer)
+    }
+
+    /// Whether the address leads to a broker now, and a 404 of that broker does not arrive as it was sent.
+    async fn proxy_replaces_404(&self) -> bool {
+        let get = |path: &'static str| self.round_trip(self.request(Method::GET, path, Duration::ZERO));
+        get("/v1/routing").await.is_ok_and(|it| it.is_from_broker())
+            && get("/v1/routing/none").await.is_ok_and(|it| it.is_404_page())
+    }
+
+    async fn round_trip(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
         let response = request.send().await.map_err(|error| self.failed(&error))?;
         if let Some(missing) = &self.missing {
             missing.record(response.headers());
         }
-        let is_optional = OPTIONAL_ROUTES
-            .iter()
-            .any(|route| response.url().path().ends_with(route));
-        let answer = Answer::read(response)
-            .await
-            .map_err(|error| self.failed(&error))?;
-        if self.tracker.is_some() {
-            self.observe(&answer, is_optional)?;
-        }
-        Ok(answer)
+        Answer::read(response).await.map_err(|error| self.failed(&error))
     }
 
     /// Learns where the address leads. Fails if the request has not reached a broker, and a retry may.
-    fn observe(&self, answer: &Answer, is_optional: bool) -> Result<(), ClientError> {
+    fn observe(&self, answer: &Answer, is_final: bool) -> Result<(), ClientError> {
         let status = answer.status.as_u16();
         let code = (!answer.status.is_success()).then(|| answer.refusal().code);
-        // Every release gives its errors a code.
-        if answer.is_cluster || code.as_deref() != Some("") {
+        if answer.is_from_broker() {
             self.connections.on_broker_response(answer.is_cluster);
             if status == 507 && answer.is_cluster || code.as_deref().is_some_and(is_other_site) {
                 self.connections.renew();
@@ -368,7 +385,7 @@ impl Client {
             }
         } else if matches!(status, 502 | 503) {
             self.connections.renew();
-        } else if matches!(status, 404 | 405 | 421) && !is_optional && self.connections.on_misrouted() {
+        } else if matches!(status, 404 | 405 | 421) && !is_final && self.connections.on_misrouted() {
             return Err(ClientError::Connect {
                 url: self.base.to_string(),
                 reason: format!("the response with status {status} is not a broker's"),
@@ -413,6 +430,7 @@ struct Detail {
 pub(crate) struct Answer {
     status: StatusCode,
     pub(crate) node_status: Status,
+    is_optional: bool,
     is_cluster: bool,
     asks_to_avoid: bool,
     closes: bool,
@@ -422,7 +440,9 @@ pub(crate) struct Answer {
 
 impl Answer {
     async fn read(response: Response) -> reqwest::Result<Self> {
+        let path = response.url().path();
         Ok(Self {
+            is_optional: OPTIONAL_ROUTES.iter().any(|route| path.ends_with(route)),
             status: response.status(),
             node_status: Status::of(&response),
             is_cluster: response.headers().contains_key(CLUSTER_HEADER),
@@ -434,6 +454,15 @@ impl Answer {
             retry_after: retry_after(&response),
             body: response.bytes().await?.to_vec(),
         })
+    }
+
+    /// Every release gives its errors a code.
+    fn is_from_broker(&self) -> bool {
+        self.is_cluster || self.status.is_success() || !self.refusal().code.is_empty()
+    }
+
+    fn is_404_page(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND && !self.is_from_broker()
     }
 
     fn refusal(&self) -> Refusal {

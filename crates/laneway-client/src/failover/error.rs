@@ -53,6 +53,11 @@ impl LanewayError {
         self.code == "storage_full"
     }
 
+    /// Whether it has this code, or is a 404 whose code a proxy has removed.
+    pub(crate) fn may_be_missing(&self, code: &str) -> bool {
+        self.code == code || self.code.is_empty() && self.status == Some(404)
+    }
+
     pub(crate) fn is_too_large(&self) -> bool {
         self.status == Some(413)
     }

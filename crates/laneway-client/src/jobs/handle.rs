@@ -109,7 +109,7 @@ impl<R> JobHandle<R> {
         let has_ended = |job: &Job| job.state.has_ended();
         let read = |wait: Duration| async move {
             match self.read(wait).await {
-                Err(error) if self.may_be_unsent && error.code() == "job_not_found" => {
+                Err(error) if self.may_be_unsent && error.may_be_missing("job_not_found") => {
                     tokio::time::sleep(wait.min(UNSENT_PAUSE)).await;
                     // Its state is `waiting`.
                     Ok(Job::default())

@@ -18,7 +18,7 @@ impl Queue {
     ///
     /// A new queue gets the defaults for jobs where `settings` has no value. Jobs wait for 14 days, and then
     /// become dead letters. Without `redrive`, they get 10 attempts, exponential backoff and the dead-letter
-    /// queue `<queue>-dead`.
+    /// queue `<queue>-dead`. [`Client::declare_message_queue`] creates a queue without these defaults.
     pub async fn create_for_jobs(&self, settings: &QueueSettings) -> Result<QueueInfo, LanewayError> {
         self.check_for_jobs()?;
         let deadline = Some(Instant::now() + RETRY_TIMEOUT);
@@ -34,7 +34,15 @@ impl Queue {
         settings.name = None;
         let (name, settings) = (&format!("name:{}", self.name), &settings);
         let change = |client: Client| async move { client.message_queue(name).configure(settings).await };
-        self.cluster.retry(None, deadline, change).await
+        match self.cluster.retry(None, deadline, change).await {
+            // A key that may only create queues can still repeat an equal call.
+            Err(error) if error.status() == Some(403) => {
+                let mut same = settings.clone();
+                same.name = Some(self.name.to_string());
+                self.declare(&same, deadline).await.ok().flatten().ok_or(error)
+            }
+            result => result,
+        }
     }
 
     /// Never changes a queue that exists. Returns the queue, unless it cannot be read.
@@ -134,5 +142,5 @@ impl Cluster {
 }
 
 fn is_missing(error: &LanewayError) -> bool {
-    error.code() == "queue_not_found"
+    error.may_be_missing("queue_not_found")
 }

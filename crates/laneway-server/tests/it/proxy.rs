@@ -22,6 +22,8 @@ pub(crate) enum Action {
     Hold,
     /// Forwards it, and closes the connection in place of the response.
     LoseResponse,
+    /// Forwards it, and replaces the body of a 404 with a page.
+    Replace404,
     Respond(u16, String),
 }
 
@@ -125,6 +127,9 @@ impl Proxy {
             let response = request.body(body).send().await.ok()?;
             (response.status(), response.text().await.ok()?)
         };
+        if action == Action::Replace404 && status == 404 {
+            text = "<html>".to_owned();
+        }
         let header = match action {
             Action::LoseResponse => return None,
             Action::Avoid => "x-laneway-avoid: disk-full\r\n",

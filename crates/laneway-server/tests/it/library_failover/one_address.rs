@@ -89,6 +89,24 @@ async fn only_a_404_of_the_broker_is_final() {
 }
 
 #[tokio::test]
+async fn proxy_that_replaces_404s_lets_queues_be_created_and_can_reload() {
+    let (_dir, broker, ..) = start().await;
+    let (proxy, cluster) = balanced(&broker.url).await;
+    proxy.set_rule(|_, _| Action::Replace404);
+    let job = cluster.message_queue("q").job::<u8, u8>("echo");
+    let sent = ends(job.send(&7)).await.unwrap();
+    let producer = cluster.message_queue("missing").producer();
+    let error = ends(producer.send(message())).await.unwrap_err();
+    assert_eq!(error.status(), Some(404));
+
+    for count in 1..=4 {
+        let mut pages = std::iter::repeat_n(Action::Respond(404, String::new()), count);
+        proxy.set_rule(move |_, _| pages.next().unwrap_or(Action::Replace404));
+        ends(sent.status()).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn result_arrives_through_a_proxy_that_ends_every_long_poll() {
     let (_dir, broker, ..) = start().await;
     let (proxy, cluster) = balanced(&broker.url).await;
