@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::jobs::waits::Waits;
 use crate::middleware::Middleware;
+use crate::worker::Gate;
 use crate::{Client, ClientError, normalize_pem};
 
 pub(crate) use any_node::is_read;
@@ -54,6 +55,7 @@ pub struct Cluster {
     may_abort: bool,
     pub(crate) request_timeout: Duration,
     pub(crate) middleware: Arc<Middleware>,
+    pub(crate) gate: Gate,
 }
 
 impl Cluster {
@@ -70,6 +72,7 @@ impl Cluster {
             may_abort: true,
             request_timeout: REQUEST_TIMEOUT_DEFAULT,
             middleware: Arc::default(),
+            gate: Gate::default(),
         })
     }
 
@@ -421,6 +424,10 @@ impl Backoff {
 
 /// Between half and all of `delay`.
 pub(crate) fn jittered(delay: Duration) -> Duration {
+    // A seeded test must replay.
+    if cfg!(test) {
+        return delay;
+    }
     delay.mul_f64(0.5 + f64::from(random()) / f64::from(u16::MAX) / 2.0)
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn push_given<const N: usize>(path: &mut String, parameters: [(&str, 
     }
 }
 
-fn push_encoded(path: &mut String, text: &str) {
+pub(crate) fn push_encoded(path: &mut String, text: &str) {
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
             path.push(char::from(byte));

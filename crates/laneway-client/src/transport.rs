@@ -364,7 +364,11 @@ impl Client {
     }
 
     async fn round_trip(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
-        let response = request.send().await.map_err(|error| self.failed(&error))?;
+        let response = match &*self.base {
+            #[cfg(test)]
+            crate::worker::tests::network::URL => crate::worker::tests::network::send(request).await?,
+            _ => request.send().await.map_err(|error| self.failed(&error))?,
+        };
         if let Some(missing) = &self.missing {
             missing.record(response.headers());
         }

@@ -21,6 +21,9 @@ mod retries;
 mod run;
 mod schedule;
 mod split;
+mod suspects;
+#[cfg(test)]
+pub(crate) mod tests;
 mod transaction;
 
 use std::collections::BTreeMap;
@@ -41,6 +44,7 @@ pub use job::Job;
 pub use message::{Failure, Message};
 pub use named::JobWorker;
 pub use recording::{Commit, RecordedSend, Recording};
+pub(crate) use suspects::Gate;
 pub use transaction::Transaction;
 
 const PREFETCH_MAX: usize = 10_000;
@@ -69,7 +73,7 @@ pub struct Worker {
     /// The attempt limits of its named jobs, by name, for the deliveries that come without one.
     attempt_limits: BTreeMap<String, u32>,
     /// Set by a worker for named jobs.
-    confirms_start: bool,
+    receive_headers: Vec<(&'static str, String)>,
     can_dead_letter: bool,
     /// The queue is known to limit its messages in flight.
     limits_in_flight: bool,
@@ -94,7 +98,7 @@ impl Queue {
             timeout: None,
             shutdown_timeout: Duration::from_secs(25),
             attempt_limits: BTreeMap::new(),
-            confirms_start: false,
+            receive_headers: Vec::new(),
             can_dead_letter: false,
             limits_in_flight: false,
             lost_receives: Arc::default(),
@@ -149,9 +153,9 @@ impl Worker {
         self
     }
 
-    /// Sets the delay after a first failure, for a queue that sets none. It doubles with each attempt, up to
-    /// a minute, and has jitter. The default is 1 s, or 0 if this program has set the lane queue's
-    /// `retry_backoff_ms` to 0.
+    /// Sets the delay after a first failure, for a queue with no retry policy or with the default one for
+    /// jobs. It doubles with each attempt, up to a minute, and has jitter. Without a policy the default is
+    /// 1 s, or 0 if this program has set the lane queue's `retry_backoff_ms` to 0.
     ///
     /// The broker stores that 0 like no setting, so give the workers of other programs `Duration::ZERO`.
     pub fn retry_delay(mut self, delay: Duration) -> Self {

@@ -10,7 +10,11 @@ use crate::failover::RETRY_TIMEOUT;
 use crate::{Client, Cluster, LanewayError, Queue};
 
 const ATTEMPTS_MAX: u32 = 10;
-const BACKOFF_SECONDS_MAX: u32 = 3600;
+pub(crate) const RETRY_DEFAULT: RetryPolicy = RetryPolicy {
+    delay: Some(1),
+    backoff: Some(Backoff::Exponential),
+    max_delay: Some(3600),
+};
 const RETENTION_SECONDS: u32 = 14 * 24 * 3600;
 
 impl Queue {
@@ -59,7 +63,7 @@ impl Queue {
         Box::pin(self.create_with_defaults(QueueSettings::default(), deadline)).await
     }
 
-    async fn describe(&self, deadline: Option<Instant>) -> Result<QueueInfo, LanewayError> {
+    pub(crate) async fn describe(&self, deadline: Option<Instant>) -> Result<QueueInfo, LanewayError> {
         let name = &format!("name:{}", self.name);
         let read = |client: Client| async move { client.message_queue(name).describe().await };
         self.cluster.retry(None, deadline, read).await
@@ -84,11 +88,7 @@ impl Queue {
                 max_receive_count: ATTEMPTS_MAX,
             });
             if queue.retry.is_absent() {
-                queue.retry = Given::Value(RetryPolicy {
-                    delay: Some(1),
-                    backoff: Some(Backoff::Exponential),
-                    max_delay: Some(BACKOFF_SECONDS_MAX),
-                });
+                queue.retry = Given::Value(RETRY_DEFAULT);
             }
         }
         let is_chosen = queue.dead_letter_on_retention.is_some() || queue.dead_letter_on_expiry.is_some();

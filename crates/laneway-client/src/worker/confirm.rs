@@ -30,7 +30,6 @@ impl Message {
     pub(super) async fn confirm_start(&self) -> Result<(), Failure> {
         let lease = &self.lease;
         let worker = &lease.worker;
-        lease.reports.values().confirmation = Some(Confirmation::Pending);
         let confirm = |client: Client| async move {
             let receipts = &lease.receipts[self.index..=self.index];
             worker

@@ -77,7 +77,7 @@ impl Job {
 
     /// Reports progress of up to 4 KiB, without waiting. Return its error, which dead-letters the job.
     ///
-    /// The latest value is sent at most once a second, and once more if the attempt does not succeed.
+    /// The latest value is sent at most once a second, and once more when the attempt ends.
     pub fn progress(&self, value: &(impl Serialize + ?Sized)) -> Result<(), Failure> {
         let (value, lease) = (encode("progress", value, PROGRESS_BYTES_MAX)?, &self.0.lease);
         // A clone may outlive its handler.
@@ -161,7 +161,6 @@ impl Job {
         if self.record().is_some() {
             let result = encode("result", result, RESULT_BYTES_MAX)?;
             let mut values = self.0.lease.reports.values();
-            values.progress = None;
             if result.get() != "null" {
                 values.results.insert(self.0.index, result);
             }

@@ -5,16 +5,22 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, TryFutureExt, ready};
+use laneway_wire::failover::{CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX};
 use laneway_wire::queues::{OnExhausted, QueueInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::job::Job;
+use super::retries::UNKNOWN_JOB;
 use super::run::Handler;
 use super::{Failure, Message, Worker, stop_signal};
 use crate::jobs::error_rules::ErrorRules;
 use crate::jobs::named::{NAME_ATTRIBUTE, decode_arguments};
+use crate::path::push_encoded;
 use crate::{LanewayError, NamedJob};
+
+/// Proxies limit the size of a header.
+const LIMITS_BYTES_MAX: usize = 2_048;
 
 /// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can
 /// take it.
@@ -130,12 +136,12 @@ impl JobWorker {
             let per_key = limits.per_key.and_then(|key| key.max_in_flight);
             worker.limits_in_flight = limits.max_in_flight.or(per_key).is_some();
         }
-        worker.confirms_start = true;
         worker.can_dead_letter = can_dead_letter;
         // The broker's hints allow prefetching here, but a crash would use up the limited attempts.
         if !can_dead_letter && !std::mem::take(&mut worker.attempt_limits).is_empty() {
             worker.prefetch.get_or_insert(0);
         }
+        worker.receive_headers = receive_headers(&worker.attempt_limits);
         let dispatch = move |message: Message| {
             let name = message
                 .attributes()
@@ -143,7 +149,7 @@ impl JobWorker {
                 .map_or("", String::as_str);
             let handling = match handlers.get(name) {
                 Some(handler) => handler(message),
-                None => fail(Failure::Error(format!("unknown job {name:?}"))),
+                None => fail(Failure::Error(format!("{UNKNOWN_JOB}{name:?}"))),
             };
             handling.map_err(move |failure| match failure {
                 // The broker would deliver it again at once.
@@ -162,6 +168,24 @@ impl std::fmt::Debug for JobWorker {
             .field("jobs", &self.handlers.keys())
             .finish_non_exhaustive()
     }
+}
+
+/// Asks to confirm last attempts. The lowest limits come first, because a lost delivery harms those most.
+fn receive_headers(limits: &BTreeMap<String, u32>) -> Vec<(&'static str, String)> {
+    let mut limits = Vec::from_iter(limits);
+    limits.sort_by_key(|(_, limit)| **limit);
+    let mut form = String::new();
+    for (name, limit) in limits.into_iter().take(JOB_ATTEMPTS_MAX) {
+        let mut pair = String::from(if form.is_empty() { "" } else { "&" });
+        push_encoded(&mut pair, name);
+        pair += &format!("={limit}");
+        if form.len() + pair.len() <= LIMITS_BYTES_MAX {
+            form += &pair;
+        }
+    }
+    let mut headers = vec![(CONFIRMS_START_HEADER, "1".to_owned())];
+    headers.extend((!form.is_empty()).then_some((JOB_ATTEMPTS_HEADER, form)));
+    headers
 }
 
 fn warn_of_deletion(queue: &QueueInfo) {
@@ -194,4 +218,22 @@ fn with_rules(rules: ErrorRules, decodes: fn(&str) -> bool, handler: Handler) ->
 
 fn fail(failure: Failure) -> BoxFuture<'static, Result<(), Failure>> {
     Box::pin(ready(Err(failure)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_has_the_lowest_limits_that_fit() {
+        assert_eq!(receive_headers(&BTreeMap::new()).len(), 1);
+        let mut limits = BTreeMap::from_iter((10..99).map(|n| (n.to_string(), 5)));
+        limits.insert("z &ü".to_owned(), 1);
+        limits.insert("a".repeat(LIMITS_BYTES_MAX), 1);
+        let (_, form) = &receive_headers(&limits)[1];
+        assert!(
+            form.starts_with("z%20%26%C3%BC=1&10=5&") && form.ends_with("&39=5"),
+            "{form}"
+        );
+    }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use laneway_wire::failover::CONFIRMS_START_HEADER;
 use laneway_wire::limits::LANES_PER_POP_MAX;
 use laneway_wire::queues::{
     Deliveries, Delivery, JobAck, ProgressChange, ProgressRequest, ReceiveOptions, SettleResponse,
@@ -51,6 +50,8 @@ const FINAL_ACK_ERRORS: [&str; 4] = [
 pub(super) struct Run {
     pub(super) lease: Lease,
     pub(super) messages: Vec<Content>,
+    /// It was part of a run with a suspect, and must not start.
+    pub(super) is_split_off: bool,
 }
 
 /// Acknowledges some messages of a run.
@@ -90,9 +91,7 @@ impl Worker {
             } else {
                 request.ack = receipts(acks);
             }
-            if self.confirms_start {
-                client.headers.push((CONFIRMS_START_HEADER, "1".to_owned()));
-            }
+            client.headers.extend_from_slice(&self.receive_headers);
             let path = self.queue.path("receive");
             let receive = |client: Client| async move { client.post_waiting(&path, &request, wait).await };
             let response: Deliveries = self.lost_receives.track(client, receive).await?;
@@ -199,7 +198,7 @@ impl Worker {
     }
 
     /// Fails the message at `index` if there is a `failure`, and returns all others from there on without
-    /// using an attempt.
+    /// using an attempt. `delay` applies to the failed message, or else to all.
     pub(super) async fn give_back(
         &self,
         client: Client,
@@ -237,7 +236,12 @@ impl Worker {
             return all_decided(ack_lanes(&client, &request).await?);
         }
         if rest < lease.receipts.len() {
-            all_decided(self.settle(&client, "release", &lease.receipts[rest..]).await?)?;
+            let release = |receipt| match delay.filter(|_| failure.is_none()) {
+                Some(delay) => json!({"receipt": receipt, "delay": whole_seconds(delay)}),
+                None => json!(receipt),
+            };
+            let items: Vec<_> = lease.receipts[rest..].iter().map(release).collect();
+            all_decided(self.settle(&client, "release", &items).await?)?;
         }
         let Some((failure, details)) = failure else {
             return Ok(());
@@ -384,6 +388,8 @@ impl Worker {
             self.run_of(&mut runs, message.group_id, hints)
                 .add(message.receipt, content);
         }
+        let split_off: Vec<_> = runs.iter_mut().filter_map(Run::split_for_suspect).collect();
+        runs.extend(split_off);
         runs
     }
 
@@ -403,6 +409,7 @@ impl Worker {
             runs.push(Run {
                 lease: Lease::new(Arc::clone(self), lane, hints.unwrap_or_default()),
                 messages: Vec::new(),
+                is_split_off: false,
             });
         }
         &mut runs[index]
@@ -410,6 +417,15 @@ impl Worker {
 }
 
 impl Lease {
+    /// Waits for the previous request first, so that it cannot arrive after this one.
+    pub(super) async fn send_last_progress(&self) {
+        let earlier = self.reports.values().progress_request.take();
+        if let Some(request) = earlier {
+            request.await;
+        }
+        self.send_progress().await;
+    }
+
     /// Sends the running job's latest progress, unless the broker has it. Only this function retries by
     /// itself.
     pub(super) async fn send_progress(&self) {

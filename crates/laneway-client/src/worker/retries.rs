@@ -1,15 +1,30 @@
 //! The attempt limit and backoff of a delivered job.
 
-use super::message::Content;
-use super::{Failure, Worker};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::message::{Content, Lease};
+use super::run::Shared;
+use super::{Failure, SECONDS_MAX, Worker};
+use crate::failover::jittered;
+use crate::handle::Kind;
 use crate::jobs::named::NAME_ATTRIBUTE;
+use crate::jobs::queue::RETRY_DEFAULT;
 
 pub(super) const RETRY_REASON: &str = "the handler asked for a retry";
+pub(super) const UNKNOWN_JOB: &str = "unknown job ";
+
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// How long a queue's retry policy is cached, and how long reading it is retried.
+const POLICY_AGE_MAX: Duration = Duration::from_secs(60);
+const POLICY_RETRIES: Duration = Duration::from_secs(3);
 
 /// How a delivered message is retried.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Retries {
-    pub(super) attempt: u32,
+    attempt: u32,
     /// The attempts, with this one, by workers that knew the job.
     starts: u32,
     /// The limit that the job was sent with, which the broker enforces.
@@ -17,7 +32,8 @@ pub(super) struct Retries {
     /// The limit that the worker declares and enforces, if the job was sent without one.
     declared_limit: Option<u32>,
     /// The broker applies the job's own backoff.
-    pub(super) has_backoff: bool,
+    has_backoff: bool,
+    pub(super) needs_confirmation: bool,
 }
 
 impl Content {
@@ -34,6 +50,7 @@ impl Content {
             sent_limit,
             declared_limit: name.and_then(|name| worker.attempt_limits.get(name)).copied(),
             has_backoff: self.job.as_ref().is_some_and(|job| job.has_backoff),
+            needs_confirmation: self.job.as_ref().is_some_and(|job| job.confirm_start),
         }
     }
 }
@@ -59,7 +76,47 @@ impl Retries {
         )))
     }
 
+    pub(super) fn is_last(self) -> bool {
+        let limit = self.sent_limit.or(self.declared_limit);
+        self.needs_confirmation || limit.is_some_and(|limit| self.starts >= limit)
+    }
+
     pub(super) fn allows_one_attempt(self) -> bool {
         self.sent_limit.or(self.declared_limit) == Some(1)
     }
+}
+
+impl Shared {
+    /// The delay after an error, unless the broker chooses it.
+    pub(super) async fn backoff(&self, lease: &Lease, retries: Retries, error: &str) -> Option<Duration> {
+        let worker = &self.worker;
+        // A short delay would use up the deliveries of an unknown job before a deploy can bring its handler.
+        let replaces_default = worker.retry_delay.is_some()
+            && worker.queue.kind == Kind::Message
+            && !error.starts_with(UNKNOWN_JOB);
+        let applies = !retries.has_backoff
+            && (lease.hints.needs_backoff || replaces_default && self.has_default_policy().await);
+        applies.then(|| backoff(worker.first_retry_delay(), retries.attempt))
+    }
+
+    async fn has_default_policy(&self) -> bool {
+        let mut cached = self.is_policy_default.lock().await;
+        if cached.is_none_or(|(_, read_at)| read_at.elapsed() > POLICY_AGE_MAX) {
+            let deadline = Instant::now() + POLICY_RETRIES;
+            let info = Box::pin(self.worker.queue.describe(Some(deadline))).await;
+            let is_default = info.is_ok_and(|info| info.retry == Some(RETRY_DEFAULT));
+            *cached = Some((is_default, Instant::now()));
+        }
+        matches!(*cached, Some((true, _)))
+    }
+}
+
+fn backoff(first: Duration, attempt: u32) -> Duration {
+    let doubled = first.saturating_mul(2u32.saturating_pow(attempt.saturating_sub(1)));
+    jittered(
+        doubled
+            .min(BACKOFF_MAX)
+            .max(first)
+            .min(Duration::from_secs(SECONDS_MAX.into())),
+    )
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::batch::{Offers, Outcome};
 use super::concurrency::{Slot, Slots, Turn};
@@ -20,8 +20,8 @@ use super::message::{Content, Lease};
 use super::prefetch::Usage;
 use super::protocol::{Ack, Run};
 use super::retries::Retries;
+use super::suspects::{Admission, Protection};
 use super::{Failure, Message, SECONDS_MAX, Worker};
-use crate::failover::jittered;
 use crate::handle::Kind;
 use crate::{Client, LanewayError, Next};
 
@@ -34,7 +34,10 @@ const ACK_INTERVAL: Duration = Duration::from_millis(20);
 /// A renewal also tells the broker that a busy worker is alive.
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// How long an ack, or an outcome after the shutdown timeout, waits for the job's last progress. A low disk
+/// refuses progress, and still takes these.
+const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(2);
+
 const POSTPONE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) type Handler = Box<dyn Fn(Message) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
@@ -71,6 +74,8 @@ pub(super) struct Shared {
     pub(super) finished: AtomicUsize,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) progress: mpsc::UnboundedSender<Progress>,
+    /// Whether the queue has the default retry policy for jobs, and when that was read.
+    pub(super) is_policy_default: Mutex<Option<(bool, Instant)>>,
 }
 
 impl Run {
@@ -91,8 +96,12 @@ impl Shared {
         stall_timeout: Option<Duration>,
     ) -> impl Future<Output = Result<(), LanewayError>> {
         let (mut tasks, mut leases, received) = (JoinSet::new(), Vec::new(), Instant::now());
+        // A suspect must not start before the gate knows the whole response.
+        let gate = &self.worker.queue.cluster.gate;
+        let gated = runs.iter().filter(|_| self.worker.batch_size.is_none());
+        let mut admissions = Vec::from_iter(gated.map(|run| gate.admit(run, &self.slots))).into_iter();
         for run in runs {
-            let runner = Runner {
+            let mut runner = Runner {
                 shared: Arc::clone(&self),
                 usage: run.usage(),
                 lease: Arc::new(run.lease),
@@ -103,11 +112,15 @@ impl Shared {
                 acked: 0,
                 acks: Vec::new(),
                 details: None,
+                _protection: None,
+                release_delay: None,
             };
             leases.push(Arc::clone(&runner.lease));
             match &self.handling {
                 Handling::Each(handler) => {
-                    tasks.spawn(runner.run(Arc::clone(handler), run.messages, self.slots.queue()))
+                    let (admission, protection) = admissions.next().expect("one for each run");
+                    runner._protection = protection;
+                    tasks.spawn(runner.run(Arc::clone(handler), run.messages, admission))
                 }
                 Handling::Batches(offers) => {
                     tasks.spawn(runner.run_in_batches(offers.clone(), run.messages, received))
@@ -191,7 +204,7 @@ impl Shared {
         };
         let mut left = limit;
         while !left.is_zero() {
-            if let Ok(result) = tokio::time::timeout(left, &mut handling).await {
+            if let Ok(result) = timeout(left, &mut handling).await {
                 return result;
             }
             // A job's time begins once its start is confirmed.
@@ -229,6 +242,9 @@ struct Runner {
     acks: Vec<oneshot::Receiver<()>>,
     /// Of the failure that ended the run.
     details: Option<Details>,
+    _protection: Protection,
+    /// Set if the gate for suspects has turned it away.
+    release_delay: Option<Duration>,
 }
 
 impl Drop for Runner {
@@ -243,13 +259,40 @@ impl Runner {
         mut self,
         handler: Arc<Handler>,
         messages: Vec<Content>,
-        turn: Turn,
+        admission: Admission,
     ) -> Result<(), LanewayError> {
-        let failure = match self.free_handler(turn).await {
-            Some(_slot) => self.handle_all(&handler, messages).await,
-            None => None,
+        let failure = match admission {
+            Admission::Start(turn) => self.handle_all(&handler, messages, turn).await,
+            Admission::Suspect(_only) => Box::pin(self.handle_suspect(&handler, messages)).await,
+            Admission::Release(delay) => {
+                self.release_delay = Some(delay);
+                None
+            }
         };
         self.settle(failure).await
+    }
+
+    async fn handle_suspect(&mut self, handler: &Arc<Handler>, messages: Vec<Content>) -> Option<Failure> {
+        let Worker {
+            queue, lease_seconds, ..
+        } = &*self.shared.worker;
+        // No last attempt starts during this wait, and a running one may depend on that.
+        let wait = Duration::from_secs((*lease_seconds).into());
+        let alone = tokio::select! {
+            biased;
+            () = self.shared.reaches(Phase::Stopping) => return None,
+            alone = timeout(wait, Arc::clone(&queue.cluster.gate.at_risk).write_owned()) => alone,
+        };
+        let Ok(alone) = alone else {
+            self.release_delay = Some(wait);
+            return None;
+        };
+        tracing::warn!(queue = %queue.name, id = messages[0].id, "job may be crashing its workers");
+        let failure = self
+            .handle_all(handler, messages, self.shared.slots.queue())
+            .await;
+        self._protection = Some(alone.downgrade());
+        failure
     }
 
     /// Offers the messages at once, so that a batch has them in the order of their response.
@@ -302,7 +345,17 @@ impl Runner {
     }
 
     async fn settle(&mut self, failure: Option<Failure>) -> Result<(), LanewayError> {
-        self.report(Some(self.usage), 0);
+        let mut ended = Some(self.usage);
+        if self.owes_progress() {
+            // Only the ack waits, and the handler is free for the next job.
+            drop(self.shared.progress.send(Progress {
+                ack: None,
+                ended: ended.take(),
+                freed: 0,
+            }));
+            self.finish_progress().await;
+        }
+        self.report(ended, 0);
         // A failure would take the unacknowledged messages before it along.
         for ack in self.acks.drain(..) {
             drop(ack.await);
@@ -312,6 +365,17 @@ impl Runner {
         }
         self.lease.is_settled.store(true, SeqCst);
         Ok(())
+    }
+
+    /// Whether the broker lacks the last progress of a job that has succeeded.
+    fn owes_progress(&self) -> bool {
+        let unsent = self.lease.reports.unsent_progress();
+        unsent.is_some_and(|(index, _)| index < self.handled)
+    }
+
+    async fn finish_progress(&self) {
+        drop(timeout(PROGRESS_WAIT_MAX, Box::pin(self.lease.send_last_progress())).await);
+        self.lease.reports.values().progress = None;
     }
 
     async fn free_handler(&self, turn: Turn) -> Option<Slot> {
@@ -337,12 +401,21 @@ impl Runner {
     }
 
     /// Stops at the first message that fails, is cancelled or must not start.
-    async fn handle_all(&mut self, handler: &Arc<Handler>, messages: Vec<Content>) -> Option<Failure> {
+    async fn handle_all(
+        &mut self,
+        handler: &Arc<Handler>,
+        messages: Vec<Content>,
+        turn: Turn,
+    ) -> Option<Failure> {
+        let _slot = self.free_handler(turn).await?;
         let (shared, lease, started) = (Arc::clone(&self.shared), Arc::clone(&self.lease), Instant::now());
         let mut lost = lease.lost.subscribe();
         let mut ack_due = pin!(sleep_until(started + ACK_INTERVAL));
         let mut cancelling = pin!(shared.reaches(Phase::Cancelling));
         for (index, content) in messages.into_iter().enumerate() {
+            if index > 0 && self.owes_progress() {
+                self.finish_progress().await;
+            }
             let is_late =
                 index > 0 && self.stall_timeout.is_some() && started + self.usage.busy > self.give_up_at;
             let is_excess = index > 0 && shared.slots.has_excess();
@@ -353,8 +426,11 @@ impl Runner {
             if let Some(failure) = self.retries.exhausted() {
                 return Some(failure);
             }
-            lease.reports.values().confirmation = None;
-            lease.outlasts_outage.store(self.may_outlast_outage(), SeqCst);
+            lease.reports.values().confirmation =
+                self.retries.needs_confirmation.then_some(Confirmation::Pending);
+            lease
+                .outlasts_outage
+                .store(self.may_outlast_outage(&content), SeqCst);
             let message = self.message(index, content);
             let mut handling = pin!(Details::watch(
                 shared.handle_in_middleware(handler, message, &lease)
@@ -390,7 +466,6 @@ impl Runner {
                 }
                 None => return self.interrupt(),
             }
-            lease.reports.values().progress_request = None;
             self.handled = index + 1;
             lease.handled.store(self.handled, SeqCst);
             if is_cancelled {
@@ -400,13 +475,14 @@ impl Runner {
         None
     }
 
-    /// In a group or under a limit on messages in flight, the next job could start beside this one.
-    fn may_outlast_outage(&self) -> bool {
+    /// With a group, a unique key or a limit on messages in flight, the next job could start beside this one.
+    fn may_outlast_outage(&self, content: &Content) -> bool {
         let worker = &self.shared.worker;
         self.retries.allows_one_attempt()
             && worker.can_dead_letter
             && !worker.limits_in_flight
             && self.lease.lane.is_none()
+            && !content.job.as_ref().is_some_and(|job| job.unique)
     }
 
     /// Gives up a cancelled handler's message. That uses no attempt, unless the job must not run twice.
@@ -450,22 +526,19 @@ impl Runner {
         if let Some(Failure::Error(error) | Failure::DeadLetter(error)) = &failure {
             tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
         }
-        // The next attempt resumes from the last progress, so no earlier request may arrive after it.
-        let earlier = lease.reports.values().progress_request.take();
-        if let Some(request) = earlier {
-            request.await;
+        // The next attempt resumes from the last progress.
+        tokio::select! {
+            () = lease.send_last_progress() => {}
+            () = self.shared.reaches(Phase::Cancelling).then(|()| sleep(PROGRESS_WAIT_MAX)) => {}
         }
-        lease.send_progress().await;
         let delay = match failure {
             Some(Failure::RetryAfter(delay)) => Some(delay),
             Some(Failure::Postpone(delay)) => Some(delay.min(POSTPONE_MAX)),
-            Some(Failure::Error(_)) if lease.hints.needs_backoff && !self.retries.has_backoff => {
-                Some(backoff(worker.first_retry_delay(), self.retries.attempt))
-            }
-            _ => None,
+            Some(Failure::Error(ref error)) => self.shared.backoff(lease, self.retries, error).await,
+            Some(Failure::DeadLetter(_) | Failure::Sleep(_)) | None => None,
         };
         let failure = failure.filter(|failure| !matches!(failure, Failure::Postpone(_)));
-        // Neither a release nor a lane's ack has a delay, so the worker keeps the lease for that long.
+        // A postponed message stays in flight, and a lane's ack has no delay, so the worker keeps the lease.
         if let Some(delay) = delay.filter(|_| failure.is_none() || worker.queue.kind == Kind::Lane) {
             let mut lost = lease.lost.subscribe();
             tokio::select! {
@@ -475,6 +548,11 @@ impl Runner {
             }
         }
         let failed = failure.as_ref().map(|failure| (failure, self.details.as_ref()));
+        let delay = if failed.is_some() {
+            delay
+        } else {
+            self.release_delay
+        };
         let give_back = |client| worker.give_back(client, lease, self.handled, failed, delay);
         match worker.queue.cluster.retry(None, None, give_back).await {
             Err(error) if error.is_too_large() => {
@@ -484,14 +562,4 @@ impl Runner {
             result => result,
         }
     }
-}
-
-fn backoff(first: Duration, attempt: u32) -> Duration {
-    let doubled = first.saturating_mul(2u32.saturating_pow(attempt.saturating_sub(1)));
-    jittered(
-        doubled
-            .min(BACKOFF_MAX)
-            .max(first)
-            .min(Duration::from_secs(SECONDS_MAX.into())),
-    )
 }

@@ -165,6 +165,7 @@ impl Scheduler {
                 finished: AtomicUsize::new(0),
                 phase: watch::Sender::new(Phase::Running),
                 progress,
+                is_policy_default: None.into(),
             }),
             acks: VecDeque::new(),
             requests: 0,
@@ -214,8 +215,12 @@ impl Scheduler {
                 self.requests -= 1;
                 if let Some((acks, error)) = undecided {
                     self.has_lost_receive |= asked.is_some() && error.outcome_unknown();
-                    self.tasks
-                        .spawn(retry_acks(Arc::clone(&self.shared.worker), acks, error));
+                    // A low disk refuses results, and with them the other acks of their request.
+                    let parts: [Vec<_>; 2] = acks.into_iter().partition(Ack::has_results).into();
+                    for acks in parts.into_iter().filter(|acks| !acks.is_empty()) {
+                        let worker = Arc::clone(&self.shared.worker);
+                        self.tasks.spawn(retry_acks(worker, acks, error.clone()));
+                    }
                 }
                 (asked, runs)
             }

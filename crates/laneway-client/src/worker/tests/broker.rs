@@ -1,0 +1,240 @@
+//! A model of one standard queue with the defaults for jobs.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use laneway_wire::failover::{JOB_ATTEMPTS_HEADER, LOST_RECEIVES_HEADER, RECEIVE_ID_HEADER};
+use reqwest::header::HeaderMap;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::application::{Limit, Plan};
+use super::network::Fault;
+use super::rules::History;
+use super::seconds;
+
+pub(super) const TICK: Duration = Duration::from_millis(500);
+pub(super) const QUEUE_ATTEMPTS: u32 = 10;
+const START_RETURNS_MAX: u32 = 5;
+
+thread_local! {
+    static BROKER: RefCell<Broker> = RefCell::default();
+}
+
+pub(super) fn with_broker<T>(action: impl FnOnce(&mut Broker) -> T) -> T {
+    BROKER.with_borrow_mut(action)
+}
+
+#[derive(Default)]
+pub(super) struct Broker {
+    pub(super) jobs: Vec<Job>,
+    pub(super) fault: Option<Fault>,
+    pub(super) backoff_seconds_max: u64,
+    pub(super) running_max: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum State {
+    #[default]
+    Unsent,
+    ReadyAt(Instant),
+    LeasedUntil(Instant),
+    Succeeded,
+    Dead,
+    Cancelled,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Job {
+    pub(super) plan: Plan,
+    pub(super) state: State,
+    pub(super) attempts: u32,
+    pub(super) unknown_nacks: u32,
+    pub(super) is_unconfirmed: bool,
+    pub(super) progress: Value,
+    /// What the worker asked for in its last nack.
+    pub(super) nack_delay: Option<u64>,
+    pub(super) history: History,
+    deliveries: u32,
+    receipt: String,
+    receive_id: String,
+    expiries: u32,
+    start_returns: u32,
+}
+
+impl Broker {
+    pub(super) fn describe(&self) -> Value {
+        json!({
+            "id": "q", "name": "q", "type": "standard", "visibilityTimeout": 30, "retention": 60, "delay": 0,
+            "maxMessageBytes": 1024, "contentBasedDeduplication": false, "dedupScope": "queue",
+            "paused": false, "createdAt": "", "updatedAt": "",
+            "redrive": {"deadLetterQueue": "dead", "maxReceiveCount": QUEUE_ATTEMPTS},
+            "retry": {"delay": 1, "backoff": "exponential", "maxDelay": self.backoff_seconds_max},
+        })
+    }
+
+    pub(super) fn tick(&mut self) {
+        let now = Instant::now();
+        for job in &mut self.jobs {
+            job.check_delay(self.fault, now);
+            match &mut job.state {
+                State::LeasedUntil(end) if self.fault == Some(Fault::NoQuorum) => *end += TICK,
+                State::LeasedUntil(end) if *end <= now => job.expire(),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn has_ready_job(&self) -> bool {
+        let now = Instant::now();
+        self.jobs.iter().any(|job| job.is_ready(now))
+    }
+
+    pub(super) fn receive(&mut self, body: &Value, headers: &HeaderMap) -> Value {
+        let header = |name| headers.get(name).map_or("", |value| value.to_str().unwrap());
+        let acks = self.settle_all("ack", body["ack"].as_array().map_or(&[], Vec::as_slice));
+        let mut messages = Vec::new();
+        let now = Instant::now();
+        for (index, job) in self.jobs.iter_mut().enumerate() {
+            if job.is_leased() && header(LOST_RECEIVES_HEADER).contains(&job.receive_id) {
+                job.release(0);
+            }
+            if job.is_ready(now) && body["maxMessages"] != messages.len() {
+                job.receive_id = header(RECEIVE_ID_HEADER).to_owned();
+                job.renew(body);
+                messages.push(job.deliver(index, header(JOB_ATTEMPTS_HEADER)));
+            }
+        }
+        json!({"messages": messages, "acks": acks, "hints": {"mayPrefetch": false, "needsBackoff": false}})
+    }
+
+    pub(super) fn settle_all(&mut self, verb: &str, items: &[Value]) -> Vec<Value> {
+        let settle = |item: &Value| {
+            let receipt = item.get("receipt").unwrap_or(item);
+            let Some(job) = self.leased(receipt) else {
+                let error = json!({"code": "receipt_expired", "message": "", "retryable": false});
+                return json!({"receipt": receipt, "ok": false, "error": error});
+            };
+            match verb {
+                "start" => job.is_unconfirmed = false,
+                "visibility" => job.renew(item),
+                _ => job.settle(verb, item),
+            }
+            json!({"receipt": receipt, "ok": true})
+        };
+        items.iter().map(settle).collect()
+    }
+
+    pub(super) fn leased(&mut self, receipt: &Value) -> Option<&mut Job> {
+        self.jobs
+            .iter_mut()
+            .find(|job| job.is_leased() && *receipt == job.receipt)
+    }
+}
+
+impl Job {
+    pub(super) fn send(plan: Plan) -> Self {
+        Self {
+            plan,
+            state: State::ReadyAt(Instant::now() + plan.sent_at),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_leased(&self) -> bool {
+        matches!(self.state, State::LeasedUntil(_))
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.state, State::Succeeded | State::Dead | State::Cancelled)
+    }
+
+    fn is_ready(&self, now: Instant) -> bool {
+        matches!(self.state, State::ReadyAt(time) if time <= now)
+    }
+
+    fn sent_limit(&self) -> Option<u32> {
+        match self.plan.limit {
+            Limit::Sent(limit) => Some(limit),
+            Limit::Queue | Limit::DeclaredOne => None,
+        }
+    }
+
+    fn deliver(&mut self, index: usize, declared: &str) -> Value {
+        let name = self.plan.name();
+        let declared = declared
+            .split('&')
+            .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok());
+        self.attempts += 1;
+        self.deliveries += 1;
+        self.receipt = format!("{index}.{}", self.deliveries);
+        self.is_unconfirmed = self.attempts >= self.sent_limit().or(declared).unwrap_or(QUEUE_ATTEMPTS);
+        self.on_delivery();
+        json!({
+            "messageId": index.to_string(), "body": index.to_string(), "attributes": {"job": name},
+            "receipt": self.receipt, "receiveCount": self.attempts, "seq": index,
+            "groupId": self.plan.has_group.then_some("g"),
+            "sentAt": "", "firstReceivedAt": "", "visibleAt": "",
+            "job": {
+                "id": "", "maxAttempts": self.sent_limit(), "confirmStart": self.is_unconfirmed,
+                "expiries": self.expiries.min(4), "unique": self.plan.is_unique,
+                "unstarted": self.sent_limit().is_none().then_some(self.unknown_nacks),
+            },
+        })
+    }
+
+    fn renew(&mut self, item: &Value) {
+        self.state =
+            State::LeasedUntil(Instant::now() + seconds(item["visibilityTimeout"].as_u64().unwrap()));
+        if !item["progress"].is_null() {
+            self.progress = item["progress"].clone();
+        }
+    }
+
+    fn settle(&mut self, verb: &str, item: &Value) {
+        self.on_outcome(verb, item);
+        let delay = item["delay"].as_u64();
+        match verb {
+            "ack" => self.state = State::Succeeded,
+            "release" | "sleep" => self.release(delay.unwrap_or(0)),
+            "dead-letter" => self.state = State::Dead,
+            "nack" => {
+                self.nack_delay = delay;
+                self.expiries = 0;
+                let is_unknown = item["error"].as_str().unwrap().starts_with("unknown job \"");
+                self.unknown_nacks += u32::from(is_unknown);
+                let delay = delay.unwrap_or(if is_unknown { 1 << self.unknown_nacks } else { 1 });
+                if is_unknown && self.sent_limit().is_some() && self.unknown_nacks < QUEUE_ATTEMPTS {
+                    self.release(delay);
+                } else {
+                    self.fail(delay);
+                }
+            }
+            _ => panic!("the model lacks {verb}"),
+        }
+    }
+
+    fn expire(&mut self) {
+        self.on_expiry();
+        if self.is_unconfirmed && self.start_returns < START_RETURNS_MAX {
+            self.start_returns += 1;
+            self.release(0);
+        } else {
+            self.expiries += 1;
+            self.fail(1);
+        }
+    }
+
+    fn release(&mut self, delay: u64) {
+        self.attempts -= 1;
+        self.state = State::ReadyAt(Instant::now() + seconds(delay));
+    }
+
+    fn fail(&mut self, delay: u64) {
+        self.state = if self.attempts < self.sent_limit().unwrap_or(QUEUE_ATTEMPTS) {
+            State::ReadyAt(Instant::now() + seconds(delay))
+        } else {
+            State::Dead
+        };
+    }
+}

@@ -1,0 +1,102 @@
+//! Takes the place of HTTP, because a paused clock runs ahead while a task waits for a socket.
+
+use std::time::Duration;
+
+use reqwest::{Request, Response};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::broker::{TICK, with_broker};
+use super::seconds;
+use crate::ClientError;
+
+/// A client with this address reaches the scripted broker of its thread.
+pub(crate) const URL: &str = "http://127.0.0.1:0";
+
+const LATENCY: Duration = Duration::from_millis(2);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    Overloaded,
+    /// Lease time stops.
+    NoQuorum,
+    /// Leases run out.
+    CutOff,
+    /// A request with a result, progress or sleep is refused as a whole.
+    LowDisk,
+    /// A request with several receipts is too large.
+    SmallProxy,
+    /// The request is applied, and its connection is reset.
+    Lost,
+    Late,
+    /// The request is applied, and times out.
+    Silent,
+}
+
+pub(crate) async fn send(request: reqwest::RequestBuilder) -> Result<Response, ClientError> {
+    let request = request.build().unwrap();
+    let Ok(Some((status, body))) = timeout(*request.timeout().unwrap(), respond(&request)).await else {
+        return Err(ClientError::NoAnswer {
+            url: URL.to_owned(),
+            reason: "scripted fault".to_owned(),
+        });
+    };
+    Ok(http::Response::builder()
+        .status(status)
+        .body(body.to_string())
+        .unwrap()
+        .into())
+}
+
+async fn respond(request: &Request) -> Option<(u16, Value)> {
+    let verb = request.url().path().rsplit('/').next().unwrap();
+    let bytes = request.body().and_then(reqwest::Body::as_bytes);
+    let body: Value = serde_json::from_slice(bytes.unwrap_or(b"{}")).unwrap();
+    let items = body["receipts"].as_array().map_or(&[][..], Vec::as_slice);
+    let has_value = |item: &Value| !item["result"].is_null() || !item["progress"].is_null();
+    let refuse = |status, code| {
+        Some((
+            status,
+            json!({"error": {"code": code, "message": "", "retryable": false}}),
+        ))
+    };
+    let deadline = Instant::now() + seconds(body["waitTime"].as_u64().unwrap_or(0));
+    sleep(LATENCY).await;
+    let response = loop {
+        match with_broker(|broker| broker.fault) {
+            Some(Fault::Overloaded) => return refuse(429, "overloaded"),
+            Some(Fault::NoQuorum) => return refuse(503, "no_leader"),
+            Some(Fault::CutOff) => return None,
+            Some(Fault::LowDisk) if verb == "sleep" || items.iter().any(has_value) => {
+                return refuse(507, "storage_full");
+            }
+            Some(Fault::SmallProxy) if items.len() > 1 => return refuse(413, ""),
+            _ => {}
+        }
+        let response = with_broker(|broker| match verb {
+            "name%3Aq" => broker.describe(),
+            "receive" => broker.receive(&body, request.headers()),
+            _ => json!({"results": broker.settle_all(verb, items)}),
+        });
+        if response["messages"][0].is_object() || Instant::now() >= deadline {
+            break response;
+        }
+        while Instant::now() < deadline && !with_broker(|broker| broker.has_ready_job()) {
+            sleep(TICK).await;
+        }
+    };
+    match with_broker(|broker| broker.fault) {
+        Some(Fault::Lost) => return None,
+        Some(Fault::Silent) => std::future::pending().await,
+        Some(Fault::Late) => sleep(seconds(1)).await,
+        _ => sleep(LATENCY).await,
+    }
+    for message in response["messages"].as_array().into_iter().flatten() {
+        with_broker(|broker| {
+            broker
+                .leased(&message["receipt"])
+                .map(|job| job.history.is_held = true)
+        });
+    }
+    Some((200, response))
+}
