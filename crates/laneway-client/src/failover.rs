@@ -272,6 +272,10 @@ impl Cluster {
         self.health.choose(preferred)
     }
 
+    pub(crate) fn has_other_site(&self) -> bool {
+        self.health.has_other_site()
+    }
+
     pub(crate) fn choose_after_current(&self, offset: usize) -> usize {
         self.health.choose_after_current(offset)
     }

@@ -1,7 +1,7 @@
 //! Handling messages: concurrency, order per lane, prefetch, lease renewal and shutdown.
 //!
-//! `schedule` decides which requests to make, and `protocol` makes them. The messages of one response that
-//! belong to one lane or FIFO group form a run, which `run` handles in order and settles.
+//! `planner` decides which requests to make, `schedule` starts them, and `protocol` makes them. The messages
+//! of one response that belong to one lane or FIFO group form a run, which `run` handles and settles.
 
 mod batch;
 mod concurrency;
@@ -12,7 +12,7 @@ mod job;
 mod lost_receives;
 mod message;
 mod named;
-mod polls;
+mod planner;
 mod prefetch;
 mod protocol;
 mod recording;

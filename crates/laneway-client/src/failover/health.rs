@@ -112,8 +112,12 @@ impl Health {
     pub(super) fn choose_after_current(&self, offset: usize) -> usize {
         let state = self.state();
         let node = (state.current + offset) % state.nodes.len();
-        let serves = state.nodes[node].status == Status::Up && !state.has_other_site;
+        let serves = state.nodes[node].status == Status::Up;
         if serves { node } else { state.current }
+    }
+
+    pub(super) fn has_other_site(&self) -> bool {
+        self.state().has_other_site
     }
 
     pub(super) fn on_other_site(&self) {

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use laneway_wire::queues::WorkerHints;
 
+use super::planner::{Load, Request};
+
 /// A handler is given at most this much work in advance. It is short, because an urgent message may arrive.
 const HORIZON: Duration = Duration::from_millis(25);
 
 /// The same for lanes and FIFO groups, which have no priorities.
-const ORDERED_HORIZON: Duration = Duration::from_millis(500);
+pub(super) const ORDERED_HORIZON: Duration = Duration::from_millis(500);
 
 /// Handlers have stalled if none finishes in this time plus twice their usual time.
 const STALL: Duration = Duration::from_millis(25);
@@ -17,7 +19,7 @@ const STALL: Duration = Duration::from_millis(25);
 const DEPTH_MAX: usize = 1_000;
 
 /// A worker that holds this much receives no more.
-const MESSAGES_MAX: usize = 10_000;
+pub(super) const MESSAGES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
 
 /// What a run held, and how long its handlers took.
@@ -40,11 +42,8 @@ pub(super) struct Prefetch {
     hints: WorkerHints,
     /// The queue has no lanes or FIFO groups, so a batch spreads over all handlers.
     is_unordered: bool,
-    runs: usize,
-    receives: usize,
-    /// Held or asked for.
-    messages: usize,
-    bytes: usize,
+    /// The average in the last response.
+    message_bytes: usize,
     handled: usize,
     handler_time: Duration,
 }
@@ -59,25 +58,9 @@ impl Prefetch {
         }
     }
 
-    /// The size of the next receive, if one is due. It counts as asked for until [`Self::received`].
-    /// The room is divided among `parts` receives, of which this is the first.
-    pub(super) fn reserve(&mut self, parts: usize) -> Option<usize> {
-        let count = match self.batch_size {
-            Some(size) => self.wanted_for_batches(size),
-            None => self.wanted(parts),
-        };
-        self.receives += usize::from(count > 0);
-        self.messages += count;
-        (count > 0).then_some(count)
-    }
-
     /// Whether the worker's messages may come through several long polls.
     pub(super) fn is_divisible(&self) -> bool {
         self.concurrency > 1 && self.batch_size.is_none()
-    }
-
-    pub(super) fn spare_handlers(&self) -> usize {
-        self.concurrency.saturating_sub(self.runs)
     }
 
     /// Whether it receives messages before a handler is free for them.
@@ -85,48 +68,58 @@ impl Prefetch {
         self.fixed.map_or_else(|| self.depth() > 1, |extra| extra > 0)
     }
 
-    fn wanted_for_batches(&self, size: usize) -> usize {
-        let extra = self
-            .fixed
-            .unwrap_or(if self.hints.may_prefetch { size } else { 0 });
-        let room = (self.concurrency * size + extra).saturating_sub(self.messages);
-        if room == 0 || self.bytes >= BYTES_MAX {
+    /// The size of the next receive, or 0 for none. It is the first of `parts` that divide the room.
+    pub(super) fn size(&self, load: &Load, parts: usize) -> usize {
+        let sizes = || load.open.iter().filter_map(Request::size);
+        let asked: usize = sizes().sum();
+        let messages = load.held.messages + asked;
+        if load.held.bytes >= BYTES_MAX {
             return 0;
         }
-        // A lane gives no more until its messages are settled, so a small receive would hide its backlog.
-        self.batch_max.min(if self.is_unordered { room } else { size })
-    }
-
-    fn wanted(&self, parts: usize) -> usize {
+        if let Some(size) = self.batch_size {
+            return self.size_for_batches(size, messages);
+        }
         // Responses can overtake each other, and a single handler should get the oldest message first.
-        if self.concurrency == 1 && self.is_unordered && self.receives > 0 {
+        if messages >= MESSAGES_MAX || self.concurrency == 1 && self.is_unordered && asked > 0 {
             return 0;
         }
         let (depth, capacity) = match self.fixed {
             Some(extra) => (extra + 1, self.concurrency + extra),
             None => (self.depth(), self.concurrency * self.depth()),
         };
-        let capacity = capacity.min(MESSAGES_MAX);
+        let capacity = capacity
+            .min(BYTES_MAX / self.message_bytes.max(1))
+            .clamp(1, MESSAGES_MAX);
+        let room = capacity.saturating_sub(messages);
         // An ordered batch may be all of one lane, and so go to one handler.
         let spreads = self.is_unordered || self.wants_one_per_group();
-        let full = if spreads { capacity } else { depth }.min(self.batch_max);
-        let room = capacity.saturating_sub(self.messages);
-        if self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX {
-            0
-        } else if self.runs + self.receives < self.concurrency {
-            // A handler is idle, however much waits in the lanes of the others.
-            if spreads {
-                room.div_ceil(parts).min(full)
-            } else if self.fixed.is_some() {
-                room.div_ceil(parts).clamp(1, full)
-            } else {
-                full
-            }
-        } else if room >= full.div_ceil(2) {
-            room.min(full)
+        let full = if spreads {
+            self.batch_max
         } else {
-            0
+            depth.min(self.batch_max)
+        };
+        let expected_runs = if spreads { asked } else { sizes().count() };
+        // An idle handler gets work, however much waits in the lanes of the others.
+        let wanted = match self.concurrency.saturating_sub(load.runs + expected_runs) {
+            0 if room * 2 >= full.min(capacity) => room,
+            0 => 0,
+            idle if spreads => room.max(idle).div_ceil(parts),
+            _ if self.fixed.is_some() => room.max(1).div_ceil(parts),
+            _ => capacity,
+        };
+        wanted.min(full)
+    }
+
+    fn size_for_batches(&self, size: usize, messages: usize) -> usize {
+        let extra = self
+            .fixed
+            .unwrap_or(if self.hints.may_prefetch { size } else { 0 });
+        let room = (self.concurrency * size + extra).saturating_sub(messages);
+        if room == 0 {
+            return 0;
         }
+        // A lane gives no more until its messages are settled, so a small receive would hide its backlog.
+        self.batch_max.min(if self.is_unordered { room } else { size })
     }
 
     /// Whether a second message of a FIFO group would be a prefetch that is not allowed, and the broker can
@@ -161,28 +154,13 @@ impl Prefetch {
         self.fixed.is_none().then(|| STALL + self.handler_time * 2)
     }
 
-    /// Ends a receive of `asked` messages, however it went.
-    pub(super) fn received(&mut self, asked: usize) {
-        self.receives -= 1;
-        self.messages -= asked;
-    }
-
-    pub(super) fn run_started(&mut self, usage: Usage, is_ordered: bool, hints: WorkerHints) {
-        (self.is_unordered, self.hints) = (!is_ordered, hints);
-        self.runs += 1;
-        self.messages += usage.messages;
-        self.bytes += usage.bytes;
-    }
-
-    /// A batch has finished some messages of a run that goes on.
-    pub(super) fn run_shrank(&mut self, messages: usize) {
-        self.messages -= messages;
+    pub(super) fn on_delivery(&mut self, message_bytes: usize, is_ordered: bool, hints: WorkerHints) {
+        self.message_bytes = message_bytes;
+        self.is_unordered = !is_ordered;
+        self.hints = hints;
     }
 
     pub(super) fn run_ended(&mut self, usage: Usage) {
-        self.runs -= 1;
-        self.messages -= usage.messages;
-        self.bytes -= usage.bytes;
         if let Some(sample) = usage.busy.checked_div(usage.handled) {
             self.handled = self.handled.saturating_add(usage.handled as usize);
             // A slowdown counts at once, and a speedup gradually.
@@ -191,78 +169,5 @@ impl Prefetch {
             // The run never got a handler, so the measurements were too optimistic.
             self.handled = 0;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// All that a worker with four idle handlers asks for, after 1,000 messages that each took `each_ms`.
-    fn asked(is_ordered: bool, each_ms: u64) -> Vec<usize> {
-        asked_with(None, true, is_ordered, each_ms)
-    }
-
-    fn asked_with(fixed: Option<usize>, may_prefetch: bool, is_ordered: bool, each_ms: u64) -> Vec<usize> {
-        let mut prefetch = Prefetch::new(4, 100, fixed);
-        let usage = Usage {
-            handled: 1_000,
-            busy: Duration::from_secs(each_ms),
-            ..Usage::default()
-        };
-        let mut hints = WorkerHints::default();
-        hints.may_prefetch = may_prefetch;
-        prefetch.run_started(usage, is_ordered, hints);
-        prefetch.run_ended(usage);
-        std::iter::from_fn(|| prefetch.reserve(1)).collect()
-    }
-
-    #[test]
-    fn prefetch_follows_the_handler_time() {
-        let mut unmeasured = Prefetch::new(4, 100, None);
-        assert_eq!(
-            Vec::from_iter(std::iter::from_fn(|| unmeasured.reserve(1))),
-            [1; 4]
-        );
-        assert_eq!(asked(true, 2_000), [1; 4]);
-        assert_eq!(asked(false, 2_000), [4]);
-        assert_eq!(asked(true, 50), [10; 4]);
-        assert_eq!(asked(false, 20), [4]);
-        assert_eq!(asked(false, 5), [20]);
-        assert_eq!(asked(false, 0), [100; 40]);
-    }
-
-    #[test]
-    fn a_single_handler_of_a_standard_queue_makes_one_receive_at_a_time() {
-        for (concurrency, is_ordered, second) in
-            [(1, false, None), (1, true, Some(100)), (2, false, Some(100))]
-        {
-            let mut prefetch = Prefetch::new(concurrency, 100, Some(500));
-            prefetch.run_started(Usage::default(), is_ordered, WorkerHints::default());
-            assert_eq!([prefetch.reserve(1), prefetch.reserve(1)], [Some(100), second]);
-            prefetch.received(100);
-            assert_eq!(prefetch.reserve(1), Some(100));
-        }
-    }
-
-    #[test]
-    fn polls_together_ask_for_no_more_than_the_spare_handlers() {
-        let mut prefetch = Prefetch::new(9, 100, None);
-        let usage = Usage {
-            messages: 1,
-            ..Usage::default()
-        };
-        prefetch.run_started(usage, false, WorkerHints::default());
-        let sizes = [3, 2, 1, 1].map(|parts| prefetch.reserve(parts));
-        assert_eq!(sizes, [Some(3), Some(3), Some(2), None]);
-    }
-
-    #[test]
-    fn controls_stop_prefetch_unless_the_user_sets_it() {
-        assert_eq!(asked_with(None, false, true, 0), [1; 4]);
-        assert_eq!(asked_with(None, false, false, 0), [4]);
-        assert_eq!(asked_with(Some(0), true, false, 0), [4]);
-        assert_eq!(asked_with(Some(6), false, false, 2_000), [10]);
-        assert_eq!(asked_with(Some(6), false, true, 2_000), [7, 3, 1, 1]);
     }
 }

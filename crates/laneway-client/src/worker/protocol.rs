@@ -30,7 +30,7 @@ use crate::{Client, LanewayError, Pop};
 const REASON_BYTES_MAX: usize = 4_096;
 
 /// The results in one request. A proxy may reset a larger upload instead of responding with a 413.
-const RESULTS_BYTES_MAX: usize = 512 << 10;
+pub(super) const RESULTS_BYTES_MAX: usize = 512 << 10;
 
 /// The backoff of a job whose result or sleep was refused, if it cannot be dead-lettered.
 const REFUSED_RETRY_SECONDS: u32 = 60;

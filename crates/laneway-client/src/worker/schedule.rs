@@ -1,4 +1,4 @@
-//! The worker's main loop: it decides when to receive, sends acks with the receives, and shuts down.
+//! The worker's main loop: it starts the planner's requests, repeats acks, and shuts down.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -15,21 +15,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::Worker;
 use super::batch::Gatherer;
 use super::concurrency::Slots;
-use super::polls::Polls;
+use super::planner::{LONG_POLL, Load, Planner, Request};
 use super::prefetch::Prefetch;
 use super::protocol::{Ack, Run, Verdict};
 use super::run::{Handling, Phase, Progress, Shared};
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
-
-/// A hang that no probe reveals is noticed after this time plus the request timeout.
-const LONG_POLL: Duration = Duration::from_secs(5);
-
-/// First attempts with acks in flight. Acks that arrive meanwhile form the next request.
-const REQUESTS_MAX: usize = 4;
-
-/// The same without a backlog, when a lane's next message may be waiting for the ack.
-const PROMPT_REQUESTS_MAX: usize = 8;
 
 /// Messages of one pop, and lanes of one ack.
 const LANE_BATCH_MAX: usize = 1_000;
@@ -58,13 +49,12 @@ enum Report {
 
 enum Event {
     Polled {
-        offset: usize,
-        asked: usize,
+        request: Request,
         runs: Vec<Run>,
         was_retried: bool,
     },
     Acked {
-        asked: Option<usize>,
+        request: Request,
         runs: Vec<Run>,
         undecided: Option<(Vec<Ack>, LanewayError)>,
     },
@@ -75,12 +65,9 @@ enum Event {
 
 struct Scheduler {
     shared: Arc<Shared>,
-    prefetch: Prefetch,
+    planner: Planner,
+    load: Load,
     acks: VecDeque<Ack>,
-    requests: usize,
-    polls: Polls,
-    /// A receive was lost, and reporting it should not wait for the end of a long poll.
-    has_lost_receive: bool,
     report: Report,
     tasks: JoinSet<Result<Event, LanewayError>>,
 }
@@ -128,8 +115,8 @@ pub(super) async fn run(
                 return Err(LanewayError::new("shutdown_timeout", text));
             }
             Ok(()) = concurrency.changed() => {
-                scheduler.prefetch.concurrency = shared.worker.concurrency.get();
-                shared.slots.resize(scheduler.prefetch.concurrency);
+                scheduler.planner.prefetch.concurrency = shared.worker.concurrency.get();
+                shared.slots.resize(scheduler.planner.prefetch.concurrency);
             }
             never = &mut gathering => match never {},
             Some(event) = scheduler.tasks.join_next() => {
@@ -157,7 +144,7 @@ impl Scheduler {
         let mut prefetch = Prefetch::new(concurrency, batch_max, worker.prefetch);
         prefetch.batch_size = worker.batch_size;
         Self {
-            prefetch,
+            planner: Planner::new(prefetch),
             shared: Arc::new(Shared {
                 slots: Slots::new(concurrency),
                 worker: Arc::new(worker),
@@ -168,9 +155,7 @@ impl Scheduler {
                 is_policy_default: None.into(),
             }),
             acks: VecDeque::new(),
-            requests: 0,
-            polls: Polls::new(),
-            has_lost_receive: false,
+            load: Load::default(),
             report: Report::Idle,
             tasks: JoinSet::new(),
         }
@@ -178,174 +163,150 @@ impl Scheduler {
 
     fn on_progress(&mut self, progress: Progress) {
         self.acks.extend(progress.ack);
-        self.prefetch.run_shrank(progress.freed);
+        self.load.held.messages -= progress.freed;
         if let Some(usage) = progress.ended {
-            self.prefetch.run_ended(usage);
+            self.load.runs -= 1;
+            self.load.held.messages -= usage.messages;
+            self.load.held.bytes -= usage.bytes;
+            self.planner.prefetch.run_ended(usage);
         }
     }
 
     fn on_event(&mut self, event: Event) {
-        let (asked, runs) = match event {
-            Event::Settled => return,
-            Event::Reported(runs) => {
-                self.report = if runs.is_some() {
-                    Report::Idle
-                } else {
-                    Report::Failed
-                };
-                (None, runs.unwrap_or_default())
+        match event {
+            Event::Settled => {}
+            Event::Reported(None) => self.report = Report::Failed,
+            Event::Reported(Some(runs)) => {
+                self.report = Report::Idle;
+                self.start_runs(runs);
             }
             Event::Polled {
-                offset,
-                asked,
+                request,
                 runs,
                 was_retried,
             } => {
                 if was_retried {
-                    self.polls.on_failure(Instant::now());
+                    self.planner.on_failure(Instant::now());
                 }
-                self.polls.close(offset);
-                (Some(asked), runs)
+                self.on_response(request, runs);
             }
             Event::Acked {
-                asked,
+                request,
                 runs,
                 undecided,
             } => {
-                self.requests -= 1;
-                if let Some((acks, error)) = undecided {
-                    self.has_lost_receive |= asked.is_some() && error.outcome_unknown();
-                    // A low disk refuses results, and with them the other acks of their request.
-                    let parts: [Vec<_>; 2] = acks.into_iter().partition(Ack::has_results).into();
-                    for acks in parts.into_iter().filter(|acks| !acks.is_empty()) {
-                        let worker = Arc::clone(&self.shared.worker);
-                        self.tasks.spawn(retry_acks(worker, acks, error.clone()));
-                    }
+                self.on_response(request, runs);
+                let Some((acks, error)) = undecided else { return };
+                if request != Request::Settle && error.outcome_unknown() {
+                    self.planner.on_failure(Instant::now());
                 }
-                (asked, runs)
+                // A low disk refuses results, and with them the other acks of their request.
+                let parts: [Vec<_>; 2] = acks.into_iter().partition(Ack::has_results).into();
+                for acks in parts.into_iter().filter(|acks| !acks.is_empty()) {
+                    let worker = Arc::clone(&self.shared.worker);
+                    self.tasks.spawn(retry_acks(worker, acks, error.clone()));
+                }
             }
-        };
-        if let Some(asked) = asked {
-            self.prefetch.received(asked);
-            let received = runs.iter().map(|run| run.messages.len()).sum();
-            self.polls.on_response(asked, received, Instant::now());
-        }
-        for run in &runs {
-            self.prefetch
-                .run_started(run.usage(), run.lease.is_ordered(), run.lease.hints);
-        }
-        if !runs.is_empty() {
-            let settled = Arc::clone(&self.shared).process(runs, self.prefetch.stall_timeout());
-            self.tasks.spawn(async { settled.await.map(|()| Event::Settled) });
         }
     }
 
+    fn on_response(&mut self, request: Request, runs: Vec<Run>) {
+        let index = self.load.open.iter().position(|open| *open == request);
+        self.load.open.swap_remove(index.expect("it was started"));
+        if let Some(asked) = request.size() {
+            let received = runs.iter().map(|run| run.messages.len()).sum();
+            self.planner.on_response(asked, received, Instant::now());
+        }
+        self.start_runs(runs);
+    }
+
+    fn start_runs(&mut self, runs: Vec<Run>) {
+        let Some(Run { lease, .. }) = runs.last() else {
+            return;
+        };
+        let messages: usize = runs.iter().map(|run| run.messages.len()).sum();
+        let bytes: usize = runs.iter().map(|run| run.usage().bytes).sum();
+        self.load.runs += runs.len();
+        self.load.held.messages += messages;
+        self.load.held.bytes += bytes;
+        let prefetch = &mut self.planner.prefetch;
+        prefetch.on_delivery(bytes / messages, lease.is_ordered(), lease.hints);
+        let settled = Arc::clone(&self.shared).process(runs, prefetch.stall_timeout());
+        self.tasks.spawn(async { settled.await.map(|()| Event::Settled) });
+    }
+
     fn start_requests(&mut self) {
-        self.start_acks();
-        self.start_polls();
-        self.start_report();
+        self.load.may_receive = *self.shared.phase.borrow() == Phase::Running && self.tasks.len() < TASKS_MAX;
+        self.load.has_other_site = self.shared.worker.queue.cluster.has_other_site();
+        let one_per_group = self.planner.prefetch.wants_one_per_group();
+        let may_spread = self.planner.may_spread();
+        loop {
+            let next = ..self.count_next_acks();
+            self.load.has_acks = !self.acks.is_empty();
+            // Results need a request of their own, for which the receive would wait.
+            self.load.acks_go_alone = may_spread && self.acks.range(next).any(Ack::has_results);
+            let Some(request) = self.planner.next(&self.load, Instant::now()) else {
+                return self.start_report();
+            };
+            self.load.open.push(request);
+            if request.has_acks() {
+                let acks: Vec<_> = self.acks.drain(next).collect();
+                let is_prompt = may_spread && !self.planner.has_backlog();
+                let node = acks[0].lease.node.filter(|_| is_prompt);
+                let worker = Arc::clone(&self.shared.worker);
+                self.tasks
+                    .spawn(send_acks(worker, node, acks, request, one_per_group));
+            } else {
+                self.tasks
+                    .spawn(poll(Arc::clone(&self.shared), request, one_per_group));
+            }
+        }
     }
 
     fn start_report(&mut self) {
         let worker = &self.shared.worker;
-        let polls_have_ended = self.polls.count() == 0 && *self.shared.phase.borrow() > Phase::Running;
+        let polls_have_ended =
+            self.load.open.iter().all(Request::has_acks) && *self.shared.phase.borrow() > Phase::Running;
         if polls_have_ended && self.report == Report::Idle && !worker.lost_receives.is_empty() {
             self.report = Report::InFlight;
             self.tasks.spawn(report_lost_receives(Arc::clone(worker)));
         }
     }
 
-    /// Whether a second long poll would gain nothing.
-    fn needs_one_poll(&self) -> bool {
-        !self.prefetch.is_divisible() || self.polls.has_backlog() && self.prefetch.is_on()
-    }
-
-    fn start_acks(&mut self) {
-        // A receive with acks cannot wait for messages, so it is of use only under a backlog.
-        let go_alone = self.prefetch.is_divisible() && !self.polls.has_backlog();
-        let limit = if go_alone {
-            PROMPT_REQUESTS_MAX
-        } else {
-            REQUESTS_MAX
-        };
-        while self.requests < limit && !self.acks.is_empty() {
-            let acks = self.next_acks();
-            // Results need a request of their own, for which the receive would wait.
-            let receives = self.needs_one_poll() || !go_alone && !acks.iter().any(Ack::has_results);
-            let asked = if receives { self.reserve(1) } else { None };
-            let node = acks[0].lease.node.filter(|_| go_alone);
-            let worker = Arc::clone(&self.shared.worker);
-            let one_per_group = self.prefetch.wants_one_per_group();
-            self.requests += 1;
-            self.tasks
-                .spawn(send_acks(worker, node, acks, asked, one_per_group));
-        }
-    }
-
-    fn start_polls(&mut self) {
-        let mut limit = if self.needs_one_poll() {
-            1
-        } else {
-            self.polls.limit(self.prefetch.spare_handlers(), Instant::now())
-        };
-        if self.has_lost_receive {
-            limit = (self.polls.count() + 1).clamp(limit, limit + REQUESTS_MAX);
-        }
-        for missing in (1..=limit.saturating_sub(self.polls.count())).rev() {
-            let parts = if self.polls.has_backlog() { 1 } else { missing };
-            let Some(asked) = self.reserve(parts) else { break };
-            let offset = self.polls.open();
-            let one_per_group = self.prefetch.wants_one_per_group();
-            self.has_lost_receive = false;
-            self.tasks
-                .spawn(long_poll(Arc::clone(&self.shared), offset, asked, one_per_group));
-        }
-    }
-
-    fn reserve(&mut self, parts: usize) -> Option<usize> {
-        if *self.shared.phase.borrow() > Phase::Running || self.tasks.len() >= TASKS_MAX {
-            return None;
-        }
-        self.prefetch.reserve(parts)
-    }
-
-    fn next_acks(&mut self) -> Vec<Ack> {
+    /// How many of the waiting acks fit into one request.
+    fn count_next_acks(&self) -> usize {
         let mut receipts = 0;
-        let count = match self.shared.worker.queue.kind {
+        match self.shared.worker.queue.kind {
             Kind::Lane => self.acks.len().min(LANE_BATCH_MAX),
             Kind::Message => {
                 let fits = |ack: &&Ack| {
                     receipts += ack.messages.len();
                     receipts <= BATCH_MAX
                 };
-                self.acks.iter().take_while(fits).count().max(1)
+                self.acks.iter().take_while(fits).count()
             }
-        };
-        self.acks.drain(..count).collect()
+        }
     }
 }
 
-async fn long_poll(
-    shared: Arc<Shared>,
-    offset: usize,
-    asked: usize,
-    one_per_group: bool,
-) -> Result<Event, LanewayError> {
+async fn poll(shared: Arc<Shared>, request: Request, one_per_group: bool) -> Result<Event, LanewayError> {
     let (worker, started) = (&shared.worker, Instant::now());
     let stopped = async {
         shared.reaches(Phase::Stopping).await;
         sleep_until(started + POLL_GRACE).await;
     };
     let was_retried = AtomicBool::new(false);
+    let asked = request.size().expect("it is a receive");
+    let first_wait = request.node().map_or(Duration::ZERO, |_| LONG_POLL);
     let receive = |client, wait: Duration| {
         was_retried.store(wait.is_zero(), SeqCst);
         worker.receive(client, asked, one_per_group, &[], wait)
     };
     let cluster = &worker.queue.cluster;
-    let node = cluster.choose_after_current(offset);
+    let node = cluster.choose_after_current(request.node().unwrap_or(0));
     let mut runs = tokio::select! {
         biased;
-        received = cluster.long_poll_at(node, LONG_POLL, None, receive) => received?.0,
+        received = cluster.long_poll_at(node, first_wait, None, receive) => received?.0,
         // A response may be on its way, so the receive counts as lost.
         () = stopped => Vec::new(),
     };
@@ -354,8 +315,7 @@ async fn long_poll(
         run.lease.node = (!was_retried).then_some(node);
     }
     Ok(Event::Polled {
-        offset,
-        asked,
+        request,
         runs,
         was_retried,
     })
@@ -375,18 +335,18 @@ async fn report_lost_receives(worker: Arc<Worker>) -> Result<Event, LanewayError
     Ok(Event::Reported(Some(runs)))
 }
 
-/// Makes the first attempt, with a receive if messages are `asked` for.
+/// Makes the first attempt.
 async fn send_acks(
     worker: Arc<Worker>,
     node: Option<usize>,
     mut acks: Vec<Ack>,
-    asked: Option<usize>,
+    request: Request,
     one_per_group: bool,
 ) -> Result<Event, LanewayError> {
     let cluster = &worker.queue.cluster;
     let (worker, sent) = (&worker, &acks);
-    let request = |client: Client| async move {
-        match asked {
+    let send = |client: Client| async move {
+        match request.size() {
             Some(count) => {
                 worker
                     .receive(client, count, one_per_group, sent, Duration::ZERO)
@@ -395,13 +355,13 @@ async fn send_acks(
             None => Ok((Vec::new(), worker.ack(client, sent).await?)),
         }
     };
-    let (runs, error) = match cluster.attempt(cluster.choose(node), request).await {
+    let (runs, error) = match cluster.attempt(cluster.choose(node), send).await {
         Ok((runs, verdicts)) => (runs, drop_decided(&mut acks, verdicts).err()),
         Err(error) => (Vec::new(), Some(error)),
     };
     let undecided = error.map(|error| (acks, error));
     Ok(Event::Acked {
-        asked,
+        request,
         runs,
         undecided,
     })
