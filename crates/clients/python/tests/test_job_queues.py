@@ -138,3 +138,11 @@ def test_the_defaults_can_be_declined_or_asked_for(client, name):
     job.send()
     asked.create(job_defaults=True)
     assert (summary(declined), summary(asked)) == ((4 * DAY, False, None), DEFAULTS)
+
+
+def test_a_create_that_parks_with_the_default_attempts_can_be_repeated(client, name):
+    queue = client.message_queue(name)
+    queue.declare("job")(lambda: None)
+    for _ in range(2):
+        queue.create(fifo=True, on_exhausted="park")
+    assert (summary(queue), queue.info()["onExhausted"]) == (DEFAULTS, "park")

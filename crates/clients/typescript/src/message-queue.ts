@@ -264,7 +264,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       fairGroups: settings.fairGroups,
     };
     // The broker checks these settings as those of a new queue first.
-    if (body.deadLetterOnRetention) body.redrive ??= existing?.redrive ?? undefined;
+    if (body.deadLetterOnRetention || onExhausted === 'park') body.redrive ??= existing?.redrive ?? undefined;
     const create = (name: string, request: QueueRequest): Promise<boolean> => this.#createOrMatch(name, type, request);
     const hasJobs = this.#jobs.jobs.size + this.#jobs.foreign.size > 0;
     const needsDefaults = (settings.jobDefaults ?? hasJobs) && !existing;

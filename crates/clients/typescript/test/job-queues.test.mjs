@@ -90,3 +90,11 @@ test('the defaults can be declined or asked for', async (t) => {
   assert.deepEqual(await summary(declined), [4 * DAY, false, undefined]);
   assert.deepEqual(await summary(asked), [14 * DAY, true, 10]);
 });
+
+test('a create that parks with the default attempts can be repeated', async (t) => {
+  const queue = connect(t).messageQueue('parks');
+  queue.declare('job');
+  await queue.create({ fifo: true, onExhausted: 'park' });
+  await queue.create({ fifo: true, onExhausted: 'park' });
+  assert.equal((await queue.info()).onExhausted, 'park');
+});

@@ -721,7 +721,9 @@ class AsyncMessageQueue(BaseMessageQueue):
             receives = redrive["maxReceiveCount"] if (redrive := existing.get("redrive")) else 5
             receives = settings.get("max_receives", receives)
             body["redrive"] = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": receives}
-        elif settings.get("dead_letter_on_retention") and existing.get("redrive"):
+        elif existing.get("redrive") and (
+            body.get("deadLetterOnRetention") or body.get("onExhausted") == "park"
+        ):
             # The broker checks these settings as those of a new queue first.
             body["redrive"] = existing["redrive"]
 
