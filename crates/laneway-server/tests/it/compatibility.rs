@@ -13,6 +13,8 @@ mod v0_4;
 mod v0_5;
 #[cfg(target_os = "linux")]
 mod v0_6;
+#[cfg(target_os = "linux")]
+mod v0_7;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
