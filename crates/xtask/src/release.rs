@@ -12,8 +12,8 @@ pub(crate) use self::upgrade::{UpgradeArgs, test_upgrade};
 use crate::repo::{self, run};
 
 /// The commit of the previous release.
-pub(crate) const PREVIOUS: &str = "53947839";
-const PREVIOUS_VERSION: &str = "0.6.0";
+pub(crate) const PREVIOUS: &str = "b1adfb40";
+const PREVIOUS_VERSION: &str = "0.7.0";
 
 /// The commit of 0.2, the oldest release that can be upgraded one node at a time.
 const OLDEST_ROLLING: &str = "3da74542";

@@ -22,40 +22,7 @@ use crate::walkthrough;
 /// The differences that are no faults: they correct a wrong result, close a security hole, or change only
 /// internals that an old test relies on. Each has the check that finds it, the name under which it is
 /// reported, and the reason. A new release starts with an empty list.
-const ACCEPTED: &[(Check, &str, &str)] = &[
-    (
-        Check::Python,
-        "test_django_project.py::test_a_task_of_any_module_has_one_outcome_with_or_without_a_dead_letter_queue[default]",
-        LARGER_RESULTS,
-    ),
-    (
-        Check::Python,
-        "test_django_project.py::test_a_task_of_any_module_has_one_outcome_with_or_without_a_dead_letter_queue[bare]",
-        LARGER_RESULTS,
-    ),
-    (
-        Check::Python,
-        "test_job_functions.py::test_what_no_retry_can_fix_is_dead_lettered_at_once",
-        LARGER_RESULTS,
-    ),
-    (
-        Check::Typescript,
-        "a value that the broker cannot take dead-letters only its own job",
-        LARGER_RESULTS,
-    ),
-    (
-        Check::Rust,
-        "library_jobs::hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried",
-        LARGER_RESULTS,
-    ),
-    (
-        Check::Typescript,
-        "a job does not run with bytes or an integer that would change",
-        "a job takes a Buffer again, as in 0.5",
-    ),
-];
-
-const LARGER_RESULTS: &str = "a job whose result has 64 KiB to 1 MiB now succeeds";
+const ACCEPTED: &[(Check, &str, &str)] = &[];
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
 const PAGES: [&str; 7] = [
