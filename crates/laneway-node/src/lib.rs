@@ -90,3 +90,6 @@ pub use options::{
     PeerNetOptions, RaftOptions, StorageOptions,
 };
 pub use released::NodeOptions;
+
+#[cfg(test)]
+use test_seed as _;

@@ -9,3 +9,5 @@ mod kills;
 mod standby;
 mod stores;
 mod writer;
+
+use test_seed as _;

@@ -47,3 +47,5 @@ mod traces;
 mod transaction;
 mod waiting;
 mod with_acks;
+
+use test_seed as _;

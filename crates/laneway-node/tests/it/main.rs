@@ -25,4 +25,6 @@ mod three;
 mod unchanged;
 mod waiting;
 
+use test_seed as _;
+
 use laneway_node::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError, internal};

@@ -19,3 +19,5 @@ mod sharing;
 mod snapshot;
 #[cfg(test)]
 mod timing;
+
+use test_seed as _;

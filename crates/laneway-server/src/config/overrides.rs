@@ -18,7 +18,7 @@ use super::{ConfigError, parse};
 const PREFIX: &str = "LANEWAY_";
 
 /// Variables with the prefix that are read elsewhere.
-const OTHER_VARIABLES: [&str; 11] = [
+const OTHER_VARIABLES: [&str; 12] = [
     "BINARY",
     "CA_FILE",
     "ENCRYPTION_KEYS",
@@ -28,6 +28,7 @@ const OTHER_VARIABLES: [&str; 11] = [
     "OUTBOX_LISTEN",
     "OUTBOX_POLL",
     "OUTBOX_TABLE",
+    "TEST_SEED",
     "TOKEN",
     "URL",
 ];

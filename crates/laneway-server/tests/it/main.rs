@@ -79,3 +79,5 @@ mod topics;
 mod tyo;
 mod webhooks;
 mod zones;
+
+use test_seed as _;

@@ -103,6 +103,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("laneway-bench", &["laneway-client", "laneway-rig"]),
     ("xtask", &["laneway-rig"]),
     ("test-features", &["laneway-node"]),
+    ("test-seed", &[]),
     (
         "laneway-fuzz",
         &[
