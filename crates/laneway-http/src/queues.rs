@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod any_id;
 pub(crate) mod call;
 mod controls;
+mod job_defaults;
 pub(crate) mod message;
 pub(crate) mod queue;
 pub(crate) mod quotas;

@@ -12,7 +12,7 @@ use laneway_wire::input::boolean;
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};
-use super::controls;
+use super::{controls, job_defaults};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::sending::{retry_policy, shown_retry_policy};
@@ -36,7 +36,19 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         ..NewQueue::default()
     };
     controls::check(&call, &new.settings, new.queue_type, None).await?;
-    let (queue, created) = call.messages().create_queue(new, call.idempotency_key()?).await?;
+    let (queue, created) = match call
+        .messages()
+        .create_queue(new.clone(), call.idempotency_key()?)
+        .await
+    {
+        Err(error) if error.code == ErrorCode::QueueExists => (
+            job_defaults::find_equal(call.messages(), new)
+                .await
+                .ok_or(error)?,
+            false,
+        ),
+        result => result?,
+    };
     let status = if created {
         StatusCode::CREATED
     } else {
