@@ -12,6 +12,7 @@ pub(crate) mod retention;
 pub(crate) mod stuck;
 pub(crate) mod throughput;
 mod timeline;
+pub(crate) mod timeouts;
 pub(crate) mod warnings;
 pub(crate) mod workers;
 
@@ -64,6 +65,7 @@ pub struct Inspector {
     timeline: Mutex<timeline::Timeline>,
     history: Mutex<history::History>,
     large_histories: Mutex<Vec<retention::LargeHistory>>,
+    late_workflows: Mutex<Vec<timeouts::LateWorkflow>>,
     topic_backlogs: Mutex<Option<Arc<dyn expiry::TopicBacklogs>>>,
 }
 
@@ -89,6 +91,7 @@ impl Inspector {
             timeline: Mutex::default(),
             history: Mutex::default(),
             large_histories: Mutex::default(),
+            late_workflows: Mutex::default(),
             topic_backlogs: Mutex::default(),
         }
     }

@@ -25,6 +25,7 @@ pub use crate::inspect::history::QueuePoint;
 pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::retention::LargeHistory;
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
+pub use crate::inspect::timeouts::LateWorkflow;
 pub use crate::inspect::warnings::Warnings;
 pub use crate::inspect::workers::QueueWorkers;
 pub use crate::lanes::annotations::Annotations;

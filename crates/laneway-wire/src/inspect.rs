@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub use reports::{
     AttentionReason, FullNode, GroupReport, GroupReports, HistoryPoint, LargeHistory, OverviewReport,
     QueueHistory, QueueRates, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions,
-    RetentionWarning, StoredKind, Unsettled,
+    RetentionWarning, StoredKind, Unsettled, WorkflowWarning,
 };
 pub use workers::{LiveWorker, QueueWorkers, UnattendedBacklog};
 

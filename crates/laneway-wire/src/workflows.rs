@@ -63,6 +63,12 @@ words! {
     }
 }
 
+words! {
+    /// Why a workflow was cancelled without a request.
+    #[non_exhaustive]
+    WorkflowReason { Timeout = "timeout" }
+}
+
 impl WorkflowState {
     /// Whether the state is final.
     pub fn has_ended(self) -> bool {
@@ -320,6 +326,9 @@ pub struct Workflow {
     pub id: String,
     pub key: Option<String>,
     pub state: WorkflowState,
+    /// Absent unless its timeout has cancelled it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<WorkflowReason>,
     pub on_failure: OnFailure,
     /// Seconds for which its records last after its end.
     pub keep: u32,

@@ -121,7 +121,9 @@ def function(method: str, path: str, operation: Any) -> str:
     args = [repr(method.upper()), repr(path), f"[{', '.join(names)}]"]
     args.append("{" + ", ".join(f"{name!r}: {snake_case(name)}" for name in query) + "}")
     if body := operation.get("requestBody"):
-        options.insert(0, f"body: {hint(body['content']['application/json']['schema'])}")
+        kind = hint(body["content"]["application/json"]["schema"])
+        # Lists are invariant, so the wider type alone would reject the one that release 0.7 had.
+        options.insert(0, f"body: {kind}" + (" | ReceiptsRequest" if kind == "ReleaseRequest" else ""))
         args.append("body")
     if any("text/plain" in content for content in contents):
         args.append("is_text=True")

@@ -237,6 +237,7 @@ export interface components {
       stuckLanes?: number | null;
       timeline: components['schemas']['TimelinePoint'][];
       twins?: string[];
+      workflowWarnings?: components['schemas']['WorkflowWarning'][];
     };
     ClusterResponse: {
       cluster: string;
@@ -1773,6 +1774,7 @@ export interface components {
     };
     ReceivedJob: {
       confirmStart?: boolean;
+      expiries?: number | null;
       hasBackoff?: boolean;
       id: string;
       maxAttempts?: number | null;
@@ -1780,6 +1782,7 @@ export interface components {
       signal?: unknown;
       sleeps?: number | null;
       step?: string | null;
+      unique?: boolean;
       unstarted?: number | null;
       woken?: boolean;
       workflow?: string | null;
@@ -1863,6 +1866,13 @@ export interface components {
       errorClass?: string | null;
       receipt: string;
       stack?: string | null;
+    };
+    Release: {
+      delay?: number | null;
+      receipt: string;
+    };
+    ReleaseRequest: {
+      receipts: (string | components['schemas']['Release'])[];
     };
     ReplayDestination: {
       onlyFailedGroup?: boolean | null;
@@ -2809,6 +2819,7 @@ export interface components {
       key?: string | null;
       onFailure: components['schemas']['OnFailure'];
       queues: string[];
+      reason?: components['schemas']['WorkflowReason'] | null;
       state: components['schemas']['WorkflowState'];
       steps: components['schemas']['WorkflowStep'][];
       timeout: number;
@@ -2830,6 +2841,8 @@ export interface components {
       nextCursor?: string | null;
       workflows: components['schemas']['Workflow'][];
     };
+    /** @enum {string} */
+    WorkflowReason: 'timeout';
     WorkflowRequest: {
       keep?: number | null;
       key?: string | null;
@@ -2846,6 +2859,12 @@ export interface components {
       queuesWithoutWorker?: string[];
       state: components['schemas']['StepState'];
       when: components['schemas']['When'];
+    };
+    WorkflowWarning: {
+      id: string;
+      key?: string | null;
+      timedOut: boolean;
+      timeoutAt: string;
     };
     Routes: {
       /** Get the state of the archive and its newest point */
@@ -4294,7 +4313,7 @@ export interface components {
         path: {
           id: string;
         };
-        body: components['schemas']['ReceiptsRequest'];
+        body: components['schemas']['ReleaseRequest'];
         response: components['schemas']['SettleResponse'];
       };
       /** Put running jobs to sleep, without using an attempt */
@@ -4870,6 +4889,8 @@ export type RedriveRequest = components['schemas']['RedriveRequest'];
 export type RedriveStatus = components['schemas']['RedriveStatus'];
 export type RefreshResponse = components['schemas']['RefreshResponse'];
 export type Rejection = components['schemas']['Rejection'];
+export type Release = components['schemas']['Release'];
+export type ReleaseRequest = components['schemas']['ReleaseRequest'];
 export type ReplayDestination = components['schemas']['ReplayDestination'];
 export type ReplayResponse = components['schemas']['ReplayResponse'];
 export type ReplayedAs = components['schemas']['ReplayedAs'];
@@ -4996,9 +5017,11 @@ export type WorkerSummary = components['schemas']['WorkerSummary'];
 export type Workflow = components['schemas']['Workflow'];
 export type WorkflowJob = components['schemas']['WorkflowJob'];
 export type WorkflowPage = components['schemas']['WorkflowPage'];
+export type WorkflowReason = components['schemas']['WorkflowReason'];
 export type WorkflowRequest = components['schemas']['WorkflowRequest'];
 export type WorkflowState = components['schemas']['WorkflowState'];
 export type WorkflowStep = components['schemas']['WorkflowStep'];
+export type WorkflowWarning = components['schemas']['WorkflowWarning'];
 export type Routes = components['schemas']['Routes'];
 export type $defs = Record<string, never>;
 export type operations = Record<string, never>;

@@ -82,6 +82,9 @@ impl MessageCommand {
                 copies.map(|copy| &mut copy.block).collect()
             }
             Operation::Control(ControlOp::Wake(_, signal)) => vec![signal],
+            Operation::Control(ControlOp::RestoreJobs(jobs)) => {
+                jobs.iter_mut().map(|job| &mut job.options.arguments).collect()
+            }
             Operation::DeadLetter { messages, .. } => {
                 messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
@@ -94,10 +97,8 @@ impl MessageCommand {
                 copies.iter_mut().map(|copy| &mut copy.block).collect()
             }
             Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
-                transfers
-                    .iter_mut()
-                    .filter_map(|moved| Some(&mut moved.to.as_mut()?.1))
-                    .collect()
+                let copies = transfers.iter_mut().filter_map(|moved| moved.to.as_mut());
+                copies.map(|(_, block)| block).collect()
             }
             Operation::Intervene(actions) => actions
                 .iter_mut()
@@ -124,6 +125,7 @@ impl MessageCommand {
                 | ControlOp::ReceiveRetries(..)
                 | ControlOp::ReceiveFair(..)
                 | ControlOp::Start(_)
+                | ControlOp::GiveBack(..)
                 | ControlOp::Fence(_)
                 | ControlOp::Cancel(_)
                 | ControlOp::Expire

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::{JobId, Keep, Recipient, Sleep};
+use super::jobs::{GiveBack, JobId, Keep, Recipient, RestoredJob, Sleep};
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
     SendBatch, SendLane, Settle, Transfer,
@@ -150,6 +150,10 @@ pub enum ControlOp {
     /// Stores a signal for a job that has not ended, and ends its sleep. The reply is that of `Cancel`.
     Wake(JobId, Block),
     PurgeWaiting(PurgeWaiting),
+    /// A settle in which some nacks use no attempt. Needs feature level 8, like the following ones.
+    GiveBack(Settle, GiveBack),
+    /// Runs on the dead-letter queue, before a replay.
+    RestoreJobs(Vec<RestoredJob>),
 }
 
 /// One step of a purge that spares the messages in flight.
@@ -198,7 +202,9 @@ impl Operation {
     #[doc(hidden)]
     pub fn as_settle(&self) -> Option<&Settle> {
         let (Self::Settle(settle)
-        | Self::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle))) = self
+        | Self::Control(
+            ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle) | ControlOp::GiveBack(settle, _),
+        )) = self
         else {
             return None;
         };

@@ -246,6 +246,10 @@ impl JobRecord {
         self.details.as_ref().map(|details| &details.spec)
     }
 
+    pub fn retry(&self) -> JobRetry {
+        self.spec().map(|spec| spec.retry).unwrap_or_default()
+    }
+
     /// Empty if it has none.
     pub fn name(&self) -> &str {
         self.spec().map_or("", |spec| &spec.name)

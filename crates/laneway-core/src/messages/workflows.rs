@@ -214,7 +214,26 @@ impl Workflow {
     pub(crate) fn deadline(&self) -> WallTime {
         match self.ended {
             Some(ended) => ended.plus_seconds(self.plan.keep_seconds.into()),
-            None => self.created.plus_seconds(self.plan.timeout_seconds.into()),
+            None => self.timeout_at(),
+        }
+    }
+
+    pub fn timeout_at(&self) -> WallTime {
+        self.created.plus_seconds(self.plan.timeout_seconds.into())
+    }
+
+    pub fn has_timed_out(&self) -> bool {
+        self.state == WorkflowState::Cancelled && self.ended >= Some(self.timeout_at())
+    }
+
+    /// When the last quarter of its timeout begins, or when it timed out. `None` after any other end.
+    pub(crate) fn warning_time(&self) -> Option<WallTime> {
+        match self.ended {
+            Some(ended) => self.has_timed_out().then_some(ended),
+            None => Some(
+                self.created
+                    .plus_seconds(u64::from(self.plan.timeout_seconds) * 3 / 4),
+            ),
         }
     }
 }

@@ -98,7 +98,9 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             import.messages.iter().all(|copy| owns(copy.slot))
         }
         Operation::Settle(settle)
-        | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => settle
+        | Operation::Control(
+            ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle) | ControlOp::GiveBack(settle, _),
+        ) => settle
             .receipts
             .iter()
             .all(|(receipt, _)| owns(receipt.position.lane.slot())),
@@ -127,6 +129,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::FinishBatch(_)
         | Operation::Control(
             ControlOp::Receive(..)
+            | ControlOp::RestoreJobs(_)
             | ControlOp::ReceiveBy(..)
             | ControlOp::ReceiveFor(..)
             | ControlOp::ReceiveOldest(..)

@@ -11,7 +11,7 @@ use laneway_node::inspect::Kind;
 use laneway_node::internal::{Figures, FullMemory, QueueReport};
 use laneway_wire::inspect::{self as wire, AttentionReason};
 
-use super::retention::{large_histories, retention_warnings};
+use super::retention::{large_histories, retention_warnings, workflow_warnings};
 use super::{kind_name, load, page, scope, unsettled};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -87,7 +87,9 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     queues.sort_by_key(|queue| Reverse(queue.summary.load.backlog));
     queues.truncate(BUSIEST_LISTED);
     body.busiest = queues;
-    body.retention_warnings = retention_warnings(&call.gateway.node, call.caller()).await;
+    let (node, caller) = (&call.gateway.node, call.caller());
+    (body.retention_warnings, body.workflow_warnings) =
+        tokio::join!(retention_warnings(node, caller), workflow_warnings(node, caller));
 
     let timeline = timeline.into_iter().map(|point| wire::TimelinePoint {
         time_ms: point.at.0 / 1000,

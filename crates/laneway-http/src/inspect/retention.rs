@@ -1,8 +1,8 @@
-//! The overview's lists of queues that need a retention, and of those that lose messages to theirs.
+//! The overview's lists of queues that need a retention, and of work that a retention or timeout ends.
 
 use laneway_node::access::Principal;
 use laneway_node::{Node, internal};
-use laneway_wire::inspect::{LargeHistory, RetentionWarning};
+use laneway_wire::inspect::{LargeHistory, RetentionWarning, WorkflowWarning};
 
 use crate::stamp;
 
@@ -22,6 +22,21 @@ pub(super) async fn retention_warnings(node: &Node, caller: &Principal) -> Vec<R
     rows.sort_by_key(|row| row.deletes_in_ms.unwrap_or(u64::MAX));
     rows.truncate(WARNINGS_LISTED);
     rows
+}
+
+pub(super) async fn workflow_warnings(node: &Node, caller: &Principal) -> Vec<WorkflowWarning> {
+    let rows = node
+        .inspector()
+        .late_workflows(caller)
+        .await
+        .into_iter()
+        .map(|late| {
+            let mut row = WorkflowWarning::default();
+            (row.id, row.key) = (late.id.to_string(), late.key);
+            (row.timeout_at, row.timed_out) = (stamp::millis(late.timeout_at), late.has_timed_out);
+            row
+        });
+    rows.collect()
 }
 
 pub(super) fn large_histories(all: Vec<internal::LargeHistory>, caller: &Principal) -> Vec<LargeHistory> {

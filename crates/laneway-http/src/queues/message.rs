@@ -269,6 +269,8 @@ fn received_job(context: JobContext) -> wire::ReceivedJob {
     job.confirm_start = context.confirm_start;
     job.unstarted = (context.unstarted > 0).then_some(context.unstarted);
     job.sleeps = (context.sleeps > 0).then_some(context.sleeps);
+    job.expiries = (context.expiries > 0).then_some(context.expiries);
+    job.unique = context.is_unique;
     job.woken = context.signal.is_some();
     job.signal = context.signal.as_deref().and_then(json::raw);
     job.workflow = context.workflow.map(|id| id.to_string());

@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
+use laneway_core::internal::jobs::GiveBack;
 use laneway_node::messages::{Error, ErrorCode, SettleAction, SettleError, SettleRequest};
 use laneway_wire::queues as wire;
 use serde_json::value::RawValue;
@@ -33,16 +34,23 @@ pub(crate) async fn ack(gateway: Gateway, request: Request) -> Result<Response, 
         .into_iter()
         .map(|ack| ((ack.receipt, SettleAction::Ack), ack.result.map(text)));
     let (actions, results) = items.unzip();
-    settle(&call, actions, results).await
+    settle(&call, actions, With::Values(results)).await
 }
 
 pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::ReceiptsRequest { receipts } = call.body()?;
-    let actions = receipts
-        .into_iter()
-        .map(|receipt| (receipt, SettleAction::Release));
-    settle(&call, actions.collect(), Vec::new()).await
+    let wire::ReleaseRequest { receipts, .. } = call.body()?;
+    let actions = receipts.into_iter().map(|release| {
+        let action = match release.delay {
+            None | Some(0) => SettleAction::Release,
+            delay_seconds => SettleAction::Nack {
+                delay_seconds,
+                error: None,
+            },
+        };
+        (release.receipt, action)
+    });
+    settle(&call, actions.collect(), With::GiveBack(GiveBack::All)).await
 }
 
 pub(crate) async fn sleep(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -78,7 +86,7 @@ pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response,
         let (delay_seconds, error) = (nack.delay, nack.error);
         (nack.receipt, SettleAction::Nack { delay_seconds, error })
     });
-    settle(&call, actions.collect(), Vec::new()).await
+    settle(&call, actions.collect(), With::GiveBack(GiveBack::UnknownJobs)).await
 }
 
 pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -117,18 +125,23 @@ pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Res
         )
     });
     let (actions, progress) = items.unzip();
-    settle(&call, actions, progress).await
+    settle(&call, actions, With::Values(progress)).await
 }
 
 fn text(value: Box<RawValue>) -> Bytes {
     String::from(Box::<str>::from(value)).into()
 }
 
-/// `values` is empty, or has the result or progress that comes with each receipt.
+enum With {
+    /// The result or progress of each receipt.
+    Values(Vec<Option<Bytes>>),
+    GiveBack(GiveBack),
+}
+
 async fn settle(
     call: &Call,
     receipts: Vec<(String, SettleAction)>,
-    values: Vec<Option<Bytes>>,
+    with: With,
 ) -> Result<Response, ApiError> {
     let queue = call.queue().await?;
     let echoes = echoes(receipts.iter().map(|(receipt, _)| receipt));
@@ -136,10 +149,11 @@ async fn settle(
         receipts,
         lenient: false,
     };
-    let outcomes = call
-        .messages()
-        .report(&queue, request, values, call.idempotency_key()?)
-        .await?;
+    let (messages, key) = (call.messages(), call.idempotency_key()?);
+    let outcomes = match with {
+        With::Values(values) => messages.report(&queue, request, values, key).await?,
+        With::GiveBack(which) => messages.give_back(&queue, request, which, key).await?,
+    };
     let results = results(call, echoes, outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
 }

@@ -1,12 +1,14 @@
 //! The header with which a worker identifies itself on receives and lease renewals.
 
 use axum::extract::Request;
+use axum::http::HeaderMap;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
+use laneway_core::internal::jobs::{Confirms, DeclaredLimit};
 use laneway_node::access::Permission;
 use laneway_node::internal::{ReceiveContext, ReceiveIds, Worker};
 use laneway_node::messages::QueueRef;
-use laneway_wire::failover::CONFIRMS_START_HEADER;
+use laneway_wire::failover::{CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX};
 use laneway_wire::limits::{GROUP_DEFAULT, WORKER_HEADER};
 
 use super::partial;
@@ -36,11 +38,10 @@ pub(super) fn start_handler(
     let header = values(request.headers(), WORKER_HEADER).next();
     let mut header = header.and_then(|value| parse(value.as_bytes()));
     if route.permission == Permission::Receive {
-        let confirms = request.headers().get(CONFIRMS_START_HEADER);
         gateway.set_receive_context(ReceiveContext {
             worker: header.take().map(|header| header.worker.into()),
             ids: ids.unwrap_or_default(),
-            confirms_start: confirms.is_some_and(|value| value == "1"),
+            confirms: confirms(request.headers()),
         });
     }
     let Some(Header { worker, queue, group }) = header else {
@@ -63,6 +64,22 @@ pub(super) fn start_handler(
         }
         Ok(response)
     })
+}
+
+/// Skips a limit that is not a number, because the worker still enforces its limits itself.
+fn confirms(headers: &HeaderMap) -> Confirms {
+    if headers
+        .get(CONFIRMS_START_HEADER)
+        .is_none_or(|value| value != "1")
+    {
+        return Confirms::Nothing;
+    }
+    let Some(form) = headers.get(JOB_ATTEMPTS_HEADER) else {
+        return Confirms::Last;
+    };
+    let pairs = url::form_urlencoded::parse(form.as_bytes()).take(JOB_ATTEMPTS_MAX);
+    let limits = pairs.filter_map(|(name, limit)| Some(DeclaredLimit::new(&name, limit.parse().ok()?)));
+    Confirms::Declared(limits.collect())
 }
 
 /// The header only informs operators, so nothing in it fails a request. Without an `id` it counts as absent.

@@ -112,6 +112,7 @@ fn attempt(
 
 pub(super) fn workflow(status: WorkflowStatus) -> wire::Workflow {
     let (record, mut shown) = (status.workflow, wire::Workflow::default());
+    shown.reason = record.has_timed_out().then_some(wire::WorkflowReason::Timeout);
     let plan = record.plan;
     let name_of = |at: &u8| Some(plan.steps.get(usize::from(*at))?.name.clone());
     for (at, (planned, (state, _))) in plan.steps.iter().zip(record.steps).enumerate() {

@@ -216,6 +216,11 @@ impl Broker {
         crate::encryption::holds(self.cluster.as_ref().unwrap().dirs[0].path(), bytes)
     }
 
+    /// Moves the simulated clock ahead.
+    pub(crate) fn skip_days(&self, days: u64) {
+        self.cluster.as_ref().unwrap().clock.skip(days * 86_400);
+    }
+
     pub(crate) async fn client(&self) -> Client {
         if is_simulated() {
             let (near, far) = tokio::io::duplex(256 << 10);

@@ -17,6 +17,7 @@ use super::filter::Predicate;
 use super::{DeadLetters, Found, Holder, Kind, Page, Stepped};
 use crate::api::triage::{Action, Letter, LetterId, preview};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::messages::jobs::restore::Restoration;
 use crate::messages::leader::Leader;
 use crate::messages::{
     Error, MOVE_BYTES_MAX, Queue, RealmFormat, Stored, is_idle, is_sealed_body, message_bytes,
@@ -173,8 +174,10 @@ impl DeadLetters {
             stepped.next = receipts
                 .get(stored.len())
                 .map(|receipt| letter_id(receipt.position));
+            let mut records = Restoration::new(&leader, &self.lanes.keyring).await?;
             for (receipt, stored) in receipts.into_iter().zip(stored) {
                 let Some(mut stored) = stored else { continue };
+                records.add(receipt.position, &mut stored, None);
                 let Some(info) = stored.envelope.dead_letter.take() else {
                     continue;
                 };
@@ -200,6 +203,7 @@ impl DeadLetters {
                 let to = Some((source.queue_id(), block));
                 transfers.push(Transfer { receipt, to });
             }
+            Box::pin(records.commit(&leader, queue)).await?;
         }
         if !transfers.is_empty() {
             transfer(&leader, queue, (transfers, keys), blob, &mut stepped).await?;

@@ -55,16 +55,14 @@ impl Leader<'_> {
         };
         let has_room = has_room && !self.replicas.memory().is_short();
         let positions: Vec<_> = due.iter().map(|(position, ..)| *position).collect();
-        let stored = self.read(positions.clone(), MOVE_BYTES_MAX).await?;
-        let stored = stored.into_iter().zip(self.recent_failures(positions).await?);
+        let stored = self.read_dying(queue, positions, MOVE_BYTES_MAX).await?;
         let (mut messages, mut blob, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let level = feature_level(self.replicas);
-        for ((from, age, mut info), (stored, failures)) in due.into_iter().zip(stored) {
+        for ((from, age, mut info), stored) in due.into_iter().zip(stored) {
             // Failures can be much larger than their messages.
             let Some(mut stored) = stored.filter(|_| blob.len() as u64 <= MOVE_BYTES_MAX) else {
                 continue;
             };
-            stored.failures.extend(failures);
             let kept = stored.keep_times(age);
             let mut age = Some(stored.tagged(kept, level).unwrap_or(kept));
             // An expired message would be too old for the dead-letter queue too.

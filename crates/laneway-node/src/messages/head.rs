@@ -308,11 +308,13 @@ impl ActOnHead {
             return Ok(None);
         };
         let target = target.ok_or_else(no_dead_letter_queue)?;
-        let stored = leader.read(vec![position], u64::MAX).await?.pop().flatten();
-        let failures = leader.recent_failures(vec![position]).await?.concat();
+        let stored = leader
+            .read_dying(queue, vec![position], u64::MAX)
+            .await?
+            .pop()
+            .flatten();
         Ok(stored.map(|mut stored| {
             stored.keep_times(None);
-            stored.failures.extend(failures);
             (stored.envelope.retained_since, stored.envelope.dead_letter) = (None, Some(info));
             let block = stored.copy_to(blob);
             MessageAction::DeadLetter { target, block }

@@ -5,6 +5,7 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Attribute;
+use super::jobs::restore::DeadJob;
 
 /// The name of the attribute that holds a message's [`Header`]. No client can send it, and none is shown it.
 pub(super) const HEADER_NAME: &str = "\0";
@@ -18,6 +19,8 @@ enum Tag {
     Keyed,
     /// Needs feature level 4.
     Job,
+    /// Needs feature level 8.
+    DeadJob(Box<DeadJob>),
 }
 
 /// What a move or a peek needs to know of a stored message's job controls.
@@ -32,6 +35,7 @@ pub(crate) struct Header {
     pub(super) is_keyed: bool,
     /// It was sent as a job. Only the machine knows whether it still is one.
     pub(super) is_job: bool,
+    pub(super) dead_job: Option<Box<DeadJob>>,
 }
 
 impl Header {
@@ -43,6 +47,7 @@ impl Header {
             self.replaces.then_some(Tag::Replaces),
             self.is_keyed.then_some(Tag::Keyed),
             self.is_job.then_some(Tag::Job),
+            self.dead_job.clone().map(Tag::DeadJob),
         ];
         let tags: Vec<_> = tags.into_iter().flatten().collect();
         (!tags.is_empty()).then(|| Attribute {
@@ -63,6 +68,7 @@ impl Header {
                 Tag::Replaces => header.replaces = true,
                 Tag::Keyed => header.is_keyed = true,
                 Tag::Job => header.is_job = true,
+                Tag::DeadJob(job) => header.dead_job = Some(job),
             }
         }
         header
@@ -88,6 +94,7 @@ mod tests {
             replaces: true,
             is_keyed: true,
             is_job: false,
+            dead_job: None,
         };
         let mut attributes = vec![Attribute::text("a", "b")];
         attributes.extend(header.to_attribute());

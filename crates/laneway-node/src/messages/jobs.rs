@@ -11,6 +11,7 @@ pub(crate) mod names;
 pub(crate) mod packs;
 pub(crate) mod records;
 pub(crate) mod request;
+pub(crate) mod restore;
 pub(crate) mod sleep;
 mod wait;
 mod wake;

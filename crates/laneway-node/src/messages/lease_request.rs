@@ -1,7 +1,7 @@
 //! The one lease request of a gateway or dispatcher, and the peer verb that carries it.
 
 use laneway_core::internal::controls::Grant;
-use laneway_core::internal::jobs::Recipient;
+use laneway_core::internal::jobs::{Confirms, Recipient};
 use laneway_raft::FeatureLevel;
 use tokio::time::Instant;
 
@@ -29,11 +29,13 @@ impl LeaseVerb {
             .filter(|_| level >= FeatureLevel::RELEASE_0_5);
         let name = worker.map(|worker| worker.name());
         // A lease of no length cannot be confirmed.
-        if context.confirms_start && !expires_at_once && level >= FeatureLevel::RELEASE_0_6 {
-            return Self::For(Recipient {
-                name,
-                confirms_start: true,
-            });
+        if context.confirms != Confirms::Nothing && !expires_at_once && level >= FeatureLevel::RELEASE_0_6 {
+            let confirms = if level >= FeatureLevel::RELEASE_0_8 {
+                context.confirms.clone()
+            } else {
+                Confirms::Last
+            };
+            return Self::For(Recipient { name, confirms });
         }
         name.map_or(Self::Plain, Self::By)
     }
@@ -95,7 +97,7 @@ mod tests {
         let confirming = |name: Option<&str>| {
             LeaseVerb::For(Recipient {
                 name: name.map(Box::from),
-                confirms_start: true,
+                confirms: Confirms::Last,
             })
         };
         for (level, is_named, confirms_start, expires_at_once, verb) in [
@@ -122,7 +124,11 @@ mod tests {
             };
             let context = ReceiveContext {
                 worker: is_named.then(|| worker.into()),
-                confirms_start,
+                confirms: if confirms_start {
+                    Confirms::Declared(Vec::new())
+                } else {
+                    Confirms::Nothing
+                },
                 ..ReceiveContext::default()
             };
             assert_eq!(LeaseVerb::choose(level, &context, expires_at_once), verb);

@@ -1,15 +1,13 @@
 //! What a sender gives the broker with a message, and what it gets back.
 
 use laneway_core::internal::controls::{Due, Once};
-use laneway_core::internal::jobs::{JobId, JobRef, JobRetry, clipped};
+use laneway_core::internal::jobs::{JobId, JobRef, JobRetry, NAME_BYTES_MAX, clipped};
 use serde::Serialize;
 
 use super::{Attribute, DeadLetterInfo, NewMessage, SentMessage};
 
 /// The attribute that holds a job's name.
 pub const NAME_ATTRIBUTE: &str = "job";
-
-const NAME_BYTES_MAX: usize = 128;
 
 /// A message with all that its sender asks for.
 #[derive(Clone, Debug, Default)]

@@ -259,6 +259,7 @@ pub(super) fn envelope(message: &NewMessage, controls: &Controls, is_keyed: bool
         replaces: controls.unique.as_ref().is_some_and(|unique| unique.replaces),
         is_keyed,
         is_job,
+        dead_job: None,
     };
     let mut attributes = message.stored_attributes();
     attributes.extend(controls.reserved.iter().cloned().chain(header.to_attribute()));

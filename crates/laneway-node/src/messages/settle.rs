@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::{GiveBack, UNKNOWN_JOB};
 use laneway_core::messages::{MessageReply, Operation, Settle};
 use laneway_core::slots::SlotTable;
 use laneway_raft::FeatureLevel;
@@ -48,24 +49,43 @@ impl Messages {
         mut values: Vec<Option<Bytes>>,
         key: Option<&str>,
     ) -> Result<Vec<SettleResult>, Error> {
-        validate::batch("receipts", request.receipts.len())?;
-        for (_, action) in &mut request.receipts {
-            validate::settle_action(action)?;
-            if let SettleAction::Nack {
-                error: Some(error), ..
-            } = action
-            {
-                let end = (0..=ERROR_BYTES_MAX.min(error.len())).rfind(|end| error.is_char_boundary(*end));
-                error.truncate(end.unwrap_or(0));
-            }
-        }
+        check(&mut request)?;
         if values.iter().all(Option::is_none) {
             values.clear();
         } else {
             self.check_level_at(FeatureLevel::RELEASE_0_4, "result or progress")
                 .await?;
         }
-        self.settle_valid(queue, &request, &values, key).await
+        self.settle_valid(queue, &request, &values, None, key).await
+    }
+
+    /// Like [`Self::settle`], but some nacks use no attempt. Below feature level 8, unknown jobs still use
+    /// one.
+    #[doc(hidden)]
+    pub async fn give_back(
+        &self,
+        queue: &QueueRef,
+        mut request: SettleRequest,
+        which: GiveBack,
+        key: Option<&str>,
+    ) -> Result<Vec<SettleResult>, Error> {
+        check(&mut request)?;
+        let mut errors = request.receipts.iter().filter_map(|(_, action)| match action {
+            SettleAction::Nack { error, .. } => Some(error.as_deref().unwrap_or_default()),
+            _ => None,
+        });
+        let level = FeatureLevel::RELEASE_0_8;
+        let applies = match which {
+            GiveBack::All => errors.next().is_some(),
+            GiveBack::UnknownJobs => {
+                self.router.feature_level() >= level && errors.any(|error| error.starts_with(UNKNOWN_JOB))
+            }
+        };
+        if applies {
+            self.check_level_at(level, "a release with a delay").await?;
+        }
+        self.settle_valid(queue, &request, &[], applies.then_some(which), key)
+            .await
     }
 
     fn settle_valid<'a>(
@@ -73,11 +93,14 @@ impl Messages {
         queue: &'a QueueRef,
         request: &'a SettleRequest,
         values: &'a [Option<Bytes>],
+        give_back: Option<GiveBack>,
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SettleResult>, Error>> {
         Box::pin(async move {
-            self.on_queue(queue, move |queue| self.settle_in(queue, request, values, key))
-                .await
+            self.on_queue(queue, move |queue| {
+                self.settle_in(queue, request, values, give_back, key)
+            })
+            .await
         })
     }
 
@@ -108,6 +131,7 @@ impl Messages {
         queue: Arc<Queue>,
         request: &SettleRequest,
         values: &[Option<Bytes>],
+        give_back: Option<GiveBack>,
         key: Option<&str>,
     ) -> Result<Vec<SettleResult>, Error> {
         let idempotency = match values {
@@ -118,7 +142,7 @@ impl Messages {
         let values = self.seal_values(&queue, values)?;
         let replay_key = self.bind_key(&queue, idempotency).await?;
         let settle = |part: &[Indexed]| {
-            let (settle, blob) = operation(request, &values, part);
+            let (settle, blob) = operation(request, &values, give_back, part);
             Apply::new(&queue, replay_key, settle).with_blob(blob)
         };
         self.apply_to_receipts(&valid, all, settle).await
@@ -203,6 +227,22 @@ impl Messages {
     }
 }
 
+/// Also cuts the errors to their limit.
+fn check(request: &mut SettleRequest) -> Result<(), Error> {
+    validate::batch("receipts", request.receipts.len())?;
+    for (_, action) in &mut request.receipts {
+        validate::settle_action(action)?;
+        if let SettleAction::Nack {
+            error: Some(error), ..
+        } = action
+        {
+            let end = (0..=ERROR_BYTES_MAX.min(error.len())).rfind(|end| error.is_char_boundary(*end));
+            error.truncate(end.unwrap_or(0));
+        }
+    }
+    Ok(())
+}
+
 /// The receipts to settle, and an error for each item of the request, which their results replace.
 fn parse(
     request: &SettleRequest,
@@ -231,7 +271,12 @@ fn parse(
 }
 
 /// The operation for one partition, and its blob.
-fn operation(request: &SettleRequest, values: &[Option<Bytes>], part: &[Indexed]) -> (Operation, Vec<u8>) {
+fn operation(
+    request: &SettleRequest,
+    values: &[Option<Bytes>],
+    give_back: Option<GiveBack>,
+    part: &[Indexed],
+) -> (Operation, Vec<u8>) {
     let receipts = part
         .iter()
         .map(|(index, receipt)| (*receipt, request.receipts[*index].1.clone()));
@@ -240,6 +285,9 @@ fn operation(request: &SettleRequest, values: &[Option<Bytes>], part: &[Indexed]
         lenient: request.lenient,
     };
     let mut blob = Vec::new();
+    if let Some(which) = give_back {
+        return (Operation::Control(ControlOp::GiveBack(settle, which)), blob);
+    }
     if values.is_empty() {
         return (Operation::Settle(settle), blob);
     }

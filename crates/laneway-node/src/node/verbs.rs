@@ -282,6 +282,7 @@ verbs! {
         172, level 1: backup::source::Fetch => router.serve_backup,
         175, level 4: backup::log::ReadLog => router.serve_log,
         191, level 3: cluster::recovery::Request => cluster.serve_recovery,
+        196, level 8: crate::inspect::timeouts::ReadLateWorkflows => inspector.send_late_workflows,
         203, level 3: cluster::requests::ListBackups => cluster.serve_backups,
         204, level 6: cluster::load::NodeLoad => cluster.send_load,
         205, level 6: crate::inspect::warnings::ReadWarnings => inspector.send_warnings,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use laneway_core::internal::jobs::Confirms;
+
 use super::lost::ReceiveIds;
 use super::workers::Worker;
 
@@ -10,8 +12,7 @@ use super::workers::Worker;
 pub struct ReceiveContext {
     pub worker: Option<Arc<Worker>>,
     pub ids: ReceiveIds,
-    /// The worker runs a job's last attempt only after it has confirmed the start.
-    pub confirms_start: bool,
+    pub confirms: Confirms,
 }
 
 impl ReceiveContext {
@@ -20,7 +21,7 @@ impl ReceiveContext {
         static EMPTY: ReceiveContext = ReceiveContext {
             worker: None,
             ids: ReceiveIds::none(),
-            confirms_start: false,
+            confirms: Confirms::Nothing,
         };
         &EMPTY
     }

@@ -101,7 +101,11 @@ impl<'a> LongTexts<'a> {
             Command::Messages(MessageCommand::Queue {
                 operation:
                     Operation::Settle(settle)
-                    | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)),
+                    | Operation::Control(
+                        ControlOp::Report(settle, _)
+                        | ControlOp::SettleExpired(settle)
+                        | ControlOp::GiveBack(settle, _),
+                    ),
                 ..
             }) => {
                 for (_, action) in &mut settle.receipts {

@@ -321,6 +321,10 @@ fn describe_workflow(workflow: &Workflow) -> String {
             ("workflow", Some(&workflow.id)),
             ("key", workflow.key.as_ref()),
             ("state", Some(&workflow.state.as_str().to_owned())),
+            (
+                "reason",
+                workflow.reason.map(|reason| reason.as_str().to_owned()).as_ref(),
+            ),
             ("created", Some(&workflow.created_at)),
             ("ended", workflow.ended_at.as_ref()),
         ],

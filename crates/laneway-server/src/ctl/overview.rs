@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use laneway_client::Client;
 use laneway_client::wire::inspect::{
     FullNode, LargeHistory, OverviewReport, QueueHistory, RealmSubscription, RetentionWarning, Unsettled,
+    WorkflowWarning,
 };
 
 use super::shown;
@@ -75,6 +76,7 @@ fn summary(overview: &OverviewReport) -> String {
         let _ = write!(totals, "\n{warning}");
     }
     totals.extend(overview.retention_warnings.iter().map(retention_warning));
+    totals.extend(overview.workflow_warnings.iter().map(workflow_warning));
     for name in &overview.twins {
         let _ = write!(
             totals,
@@ -191,6 +193,19 @@ fn retention_warning(warning: &RetentionWarning) -> String {
         );
     }
     lines
+}
+
+fn workflow_warning(warning: &WorkflowWarning) -> String {
+    let key = warning
+        .key
+        .as_ref()
+        .map(|key| format!(" ({key:?})"))
+        .unwrap_or_default();
+    let verb = if warning.timed_out { "was" } else { "will be" };
+    format!(
+        "\nworkflow {}{key} {verb} cancelled by its timeout at {}",
+        warning.id, warning.timeout_at
+    )
 }
 
 fn history(history: &QueueHistory) -> String {

@@ -122,7 +122,11 @@ fn named_slots(command: &Command) -> Vec<Slot> {
                 import.messages.iter().map(|copy| copy.slot).collect()
             }
             Operation::Settle(settle)
-            | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => settle
+            | Operation::Control(
+                ControlOp::Report(settle, _)
+                | ControlOp::SettleExpired(settle)
+                | ControlOp::GiveBack(settle, _),
+            ) => settle
                 .receipts
                 .iter()
                 .map(|(receipt, _)| receipt.position.lane.slot())

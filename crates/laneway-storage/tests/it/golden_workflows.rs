@@ -378,7 +378,7 @@ fn confirmed_starts_are_golden() {
     };
     let worker = Recipient {
         name: Some("web:1".into()),
-        confirms_start: true,
+        confirms: Confirms::Last,
     };
     let operations = [
         ControlOp::ReceiveFor(receive, None, worker),
@@ -397,6 +397,41 @@ fn confirmed_starts_are_golden() {
         decode(&golden("job-start-row-1.bin", &encode(&row))).ok(),
         Some(row)
     );
+}
+
+#[test]
+fn returned_attempts_and_restored_jobs_are_golden() {
+    let receive = Receive {
+        nonce: 90,
+        messages_max: 91,
+        visibility_seconds: None,
+        in_flight_max: 92,
+    };
+    let worker = Recipient {
+        name: None,
+        confirms: Confirms::Declared(vec![DeclaredLimit::new("resize", 93)]),
+    };
+    let job = RestoredJob {
+        dead_letter: RECEIPT.position,
+        id: JobId(94),
+        queue: QUEUE,
+        sent: WallTime(95),
+        seed: 96,
+        keep_seconds: 97,
+        options: JobOptions {
+            spec: spec(),
+            arguments: FRAME,
+        },
+    };
+    let operations = [
+        ControlOp::ReceiveFor(receive, None, worker),
+        ControlOp::GiveBack(ack(), GiveBack::All),
+        ControlOp::GiveBack(ack(), GiveBack::UnknownJobs),
+        ControlOp::RestoreJobs(vec![job]),
+    ];
+    let entry = entry(operations.map(|it| MessageCommand::on(QUEUE, Operation::Control(it))));
+    let stored = golden("job-returns-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
 }
 
 #[test]

@@ -105,6 +105,10 @@ pub struct OverviewReport {
     /// first. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retention_warnings: Vec<RetentionWarning>,
+    /// Up to 20 workflows that are in the last quarter of their timeout or have timed out. Needs the
+    /// permission to peek at every queue. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workflow_warnings: Vec<WorkflowWarning>,
     /// The five largest backlogs.
     pub busiest: Vec<QueueReport>,
     /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor
@@ -132,6 +136,21 @@ pub struct OverviewReport {
     /// The archive's status. Needs the monitor permission. Absent if no archive is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
+}
+
+/// A workflow that its timeout will cancel soon, or has cancelled.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WorkflowWarning {
+    /// The workflow's id. After a timeout, its record may have expired.
+    pub id: String,
+    /// The key that it was started with.
+    pub key: Option<String>,
+    /// When its timeout ends, in RFC 3339.
+    pub timeout_at: String,
+    /// Whether it has been cancelled.
+    pub timed_out: bool,
 }
 
 /// A node whose stored state takes at least 95% of its limit. At the limit, writes that add data get 429.

@@ -7,8 +7,8 @@ use crate::lookup::FoundMessage;
 use crate::queues::{
     DeadLetterRequest, Deliveries, DetailedNackRequest, JobAckRequest, JobBatch, JobBatchResponse,
     PeekedJobPage, ProgressRequest, PurgeResponse, QueueInfo, QueueInfoPage, QueueSettings, ReceiptsRequest,
-    ReceiveOptions, RedriveOptions, RescheduleRequest, Rescheduled, SettleResponse, SleepRequest,
-    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
+    ReceiveOptions, RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled, SettleResponse,
+    SleepRequest, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -66,7 +66,7 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
     post "/v1/queues/{id}/dead-letter" => queues::settle::dead_letter, Settle, "settle",
         doc("Move received messages to the dead-letter queue").body::<DeadLetterRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/release" => queues::settle::release, Settle, "settle",
-        doc("Return messages without counting the receive").body::<ReceiptsRequest>().json::<SettleResponse>();
+        doc("Return messages without counting the receive").body::<ReleaseRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/sleep" => queues::settle::sleep, Settle, "settle",
         doc("Put running jobs to sleep, without using an attempt").body::<SleepRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/visibility" => queues::settle::visibility, Settle, "settle",

@@ -1238,6 +1238,7 @@ class ReceiveRequest(TypedDict):
 
 class ReceivedJob(TypedDict):
     confirmStart: NotRequired[bool]
+    expiries: NotRequired[int | None]
     hasBackoff: NotRequired[bool]
     id: str
     maxAttempts: NotRequired[int | None]
@@ -1245,6 +1246,7 @@ class ReceivedJob(TypedDict):
     signal: NotRequired[Any]
     sleeps: NotRequired[int | None]
     step: NotRequired[str | None]
+    unique: NotRequired[bool]
     unstarted: NotRequired[int | None]
     woken: NotRequired[bool]
     workflow: NotRequired[str | None]
@@ -1299,6 +1301,15 @@ class Rejection(TypedDict):
     errorClass: NotRequired[str | None]
     receipt: str
     stack: NotRequired[str | None]
+
+
+class Release(TypedDict):
+    delay: NotRequired[int | None]
+    receipt: str
+
+
+class ReleaseRequest(TypedDict):
+    receipts: list[str | Release]
 
 
 class ReplayDestination(TypedDict):
@@ -2098,6 +2109,9 @@ class WorkflowJob(TypedDict):
     queue: str
 
 
+WorkflowReason: TypeAlias = Literal["timeout"]
+
+
 WorkflowState: TypeAlias = Literal["running", "parked", "succeeded", "failed", "cancelled"]
 
 
@@ -2108,6 +2122,13 @@ class WorkflowStep(TypedDict):
     queuesWithoutWorker: NotRequired[list[str]]
     state: StepState
     when: When
+
+
+class WorkflowWarning(TypedDict):
+    id: str
+    key: NotRequired[str | None]
+    timedOut: bool
+    timeoutAt: str
 
 
 class AckBatchRequest(TypedDict):
@@ -3046,6 +3067,7 @@ class Workflow(TypedDict):
     key: NotRequired[str | None]
     onFailure: OnFailure
     queues: list[str]
+    reason: NotRequired[WorkflowReason | None]
     state: WorkflowState
     steps: list[WorkflowStep]
     timeout: int
@@ -3085,6 +3107,7 @@ class ClusterOverview(TypedDict):
     stuckLanes: NotRequired[int | None]
     timeline: list[TimelinePoint]
     twins: NotRequired[list[str]]
+    workflowWarnings: NotRequired[list[WorkflowWarning]]
 
 
 class FetchResponse(TypedDict):

@@ -1592,7 +1592,7 @@ def post_v1_queues_id_redrives_redrive_cancel(id: str, redrive: str) -> Request[
     return Request("POST", "/v1/queues/{id}/redrives/{redrive}/cancel", [id, redrive], {})
 
 
-def post_v1_queues_id_release(id: str, *, body: ReceiptsRequest) -> Request[SettleResponse]:
+def post_v1_queues_id_release(id: str, *, body: ReleaseRequest | ReceiptsRequest) -> Request[SettleResponse]:
     """Return messages without counting the receive"""
     return Request("POST", "/v1/queues/{id}/release", [id], {}, body)
 

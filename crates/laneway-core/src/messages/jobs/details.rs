@@ -2,13 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::JobId;
 use crate::command::Block;
-use crate::ids::Offset;
-use crate::messages::{RetryPolicy, Settings};
+use crate::ids::{Offset, QueueId};
+use crate::messages::{Position, RetryPolicy, Settings};
 use crate::time::WallTime;
 
 /// Attempts that a record remembers.
 pub const ATTEMPTS_KEPT: usize = 5;
+
+/// A job's name is cut to this length.
+pub const NAME_BYTES_MAX: usize = 128;
 
 pub const ATTEMPT_ERROR_BYTES_MAX: usize = 256;
 
@@ -57,6 +61,20 @@ pub struct JobOptions {
     pub spec: JobSpec,
     /// One frame with the start of the body, which outlives the message.
     pub arguments: Block,
+}
+
+/// A new record for a dead letter that has outlasted its own. Needs feature level 8.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredJob {
+    pub dead_letter: Position,
+    pub id: JobId,
+    /// The job's own queue.
+    pub queue: QueueId,
+    pub sent: WallTime,
+    /// The seed of its message's id.
+    pub seed: u128,
+    pub keep_seconds: u32,
+    pub options: JobOptions,
 }
 
 /// What the sender says about a job.

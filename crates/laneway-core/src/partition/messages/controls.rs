@@ -82,6 +82,8 @@ impl Engine<'_> {
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_jobs(queue, &sleeps)),
             ControlOp::Wake(id, signal) => return Ok(self.signal_job(queue, id, signal)),
             ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step)),
+            ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, settle, which)),
+            ControlOp::RestoreJobs(jobs) => jobs.iter().for_each(|job| self.restore_job(queue, job)),
             ControlOp::Fence(token) => {
                 let state = self.control_state_mut(queue);
                 state.fence = state.fence.max(token);

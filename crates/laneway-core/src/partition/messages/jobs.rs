@@ -12,6 +12,7 @@ mod lifecycle;
 mod list;
 mod packs;
 mod query;
+mod restore;
 mod sleep;
 mod start;
 mod tags;

@@ -281,6 +281,9 @@ impl MessageCommand {
                 send_growth(send, DELIVERY_BYTES + CONTROLS_BYTES)
             }
             Operation::Control(ControlOp::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
+            Operation::Control(ControlOp::RestoreJobs(jobs)) => {
+                Growth::New((RECORD_BYTES + DETAILS_BYTES) * count(jobs.len()))
+            }
             // It may give a dormant job its own row.
             Operation::Control(ControlOp::Wake(..)) => {
                 Growth::Urgent(RECORD_BYTES + DETAILS_BYTES + SLEEP_BYTES)
@@ -316,6 +319,7 @@ impl MessageCommand {
                 | ControlOp::ReceiveRetries(..)
                 | ControlOp::ReceiveFair(..)
                 | ControlOp::Start(_)
+                | ControlOp::GiveBack(..)
                 | ControlOp::Fence(_)
                 | ControlOp::Requeue(_)
                 | ControlOp::Cancel(_)

@@ -117,7 +117,11 @@ impl PartitionMachine {
         match operation {
             _ if self.tables.state.messages.is_empty() => false,
             Operation::Settle(settle)
-            | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => settle
+            | Operation::Control(
+                ControlOp::Report(settle, _)
+                | ControlOp::SettleExpired(settle)
+                | ControlOp::GiveBack(settle, _),
+            ) => settle
                 .receipts
                 .iter()
                 .any(|(receipt, _)| is_held(receipt.position)),

@@ -4,6 +4,7 @@ mod named;
 mod operations;
 mod sleep;
 mod start;
+mod weekend;
 
 use laneway_node::EncryptionKey;
 

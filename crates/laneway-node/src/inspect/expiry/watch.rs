@@ -1,4 +1,5 @@
-//! The task that looks for messages near the end of their retention, and logs this node's warnings.
+//! The task that looks for messages near the end of their retention and for late workflows, and logs this
+//! node's warnings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use super::RetentionSubject;
 use crate::api::RequestError;
 use crate::background::{Runner, Task};
 use crate::inspect::Inspector;
+use crate::inspect::timeouts::find_late_workflows;
 use crate::messages::leader::Leader;
 use crate::messages::retention::warning_cutoff;
 
@@ -37,7 +39,7 @@ impl Inspector {
         let mut interval = INTERVAL;
         loop {
             sleep(interval).await;
-            let started = Instant::now();
+            let (started, mut late) = (Instant::now(), Vec::new());
             for id in self.router.partition_ids() {
                 let Some(partition) = replicas.partition(id).filter(|_| replicas.leads(id)) else {
                     replicas.retention_notes().set_upcoming(id, Vec::new());
@@ -46,7 +48,11 @@ impl Inspector {
                 if let Err(error) = find_upcoming(replicas, partition).await {
                     report_request_error(error.class, error);
                 }
+                let found =
+                    partition.look(|running| find_late_workflows(running.machine.messages(), running.now()));
+                late.extend(found.await.unwrap_or_default());
             }
+            self.note_late_workflows(late);
             let warnings = self.name_warnings(&self.own_notes());
             logged.retain(|subject, _| warnings.contains_key(subject));
             for (subject, note) in warnings {

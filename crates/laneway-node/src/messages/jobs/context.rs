@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry};
+use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry, UNKNOWN_JOB};
 use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::messages::Received;
 use laneway_raft::FeatureLevel;
@@ -46,6 +46,12 @@ pub struct JobContext {
     pub sleeps: u32,
     #[serde(skip)]
     pub signal: Option<Bytes>,
+    /// The latest attempts in a row whose lease expired.
+    #[serde(skip)]
+    pub expiries: u32,
+    /// The gateway sets it.
+    #[serde(skip)]
+    pub is_unique: bool,
 }
 
 impl JobContext {
@@ -60,8 +66,8 @@ const DETAILED: &str = "5";
 /// The type of an attribute that also has the fields of feature level 7.
 const LEVEL_7: &str = "7";
 
-/// How the libraries of every release begin the error for a job that they have no function for.
-const UNKNOWN_JOB: &str = "unknown job \"";
+/// The same for feature level 8.
+const LEVEL_8: &str = "8";
 
 /// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved
 /// name.
@@ -71,18 +77,18 @@ impl Serialize for Delivered {
             return self.received.serialize(serializer);
         };
         let mut received = self.received.clone();
-        let (data_type, value) = if job.unstarted > 0 || job.sleeps > 0 || job.signal.is_some() {
-            (
-                LEVEL_7,
-                codec::encode(&(
-                    job,
-                    job.chosen_id,
-                    job.retry,
-                    job.unstarted,
-                    job.sleeps,
-                    &job.signal,
-                )),
-            )
+        let level_7 = (
+            job,
+            job.chosen_id,
+            job.retry,
+            job.unstarted,
+            job.sleeps,
+            &job.signal,
+        );
+        let (data_type, value) = if job.expiries > 0 {
+            (LEVEL_8, codec::encode(&(level_7, job.expiries)))
+        } else if job.unstarted > 0 || job.sleeps > 0 || job.signal.is_some() {
+            (LEVEL_7, codec::encode(&level_7))
         } else if job.chosen_id.is_some() || job.retry != JobRetry::default() {
             (DETAILED, codec::encode(&(job, job.chosen_id, job.retry)))
         } else {
@@ -103,20 +109,23 @@ impl<'de> Deserialize<'de> for Delivered {
         let attributes = &mut received.message.attributes;
         let last = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME);
         let job = last.and_then(|last| {
-            let (job, chosen_id, retry, unstarted, sleeps, signal) = match last.data_type.as_deref() {
-                Some(LEVEL_7) => codec::decode(&last.value).ok()?,
+            let (level_7, expiries) = match last.data_type.as_deref() {
+                Some(LEVEL_8) => codec::decode(&last.value).ok()?,
+                Some(LEVEL_7) => (codec::decode(&last.value).ok()?, 0),
                 Some(DETAILED) => {
                     let (job, chosen_id, retry) = codec::decode(&last.value).ok()?;
-                    (job, chosen_id, retry, 0, 0, None)
+                    ((job, chosen_id, retry, 0, 0, None), 0)
                 }
                 _ => return codec::decode(&last.value).ok(),
             };
+            let (job, chosen_id, retry, unstarted, sleeps, signal) = level_7;
             Some(JobContext {
                 chosen_id,
                 retry,
                 unstarted,
                 sleeps,
                 signal,
+                expiries,
                 ..job
             })
         });
@@ -156,7 +165,7 @@ impl Leader<'_> {
             stored[at] = None;
         }
         let jobs = self.with_values(jobs, u64::MAX, false).await?;
-        let counts_unstarted = feature_level(self.replicas) >= FeatureLevel::RELEASE_0_7;
+        let level = feature_level(self.replicas);
         let contexts = indexes.into_iter().zip(jobs).map(
             |(
                 at,
@@ -167,15 +176,20 @@ impl Leader<'_> {
                     ..
                 },
             )| {
-                let details = job.record.details.as_ref().filter(|_| counts_unstarted);
+                let timeline = |needed| match &job.record.details {
+                    Some(details) if level >= needed => &details.attempts[..],
+                    _ => &[],
+                };
                 let receives = received.messages[at].receive_count;
                 let context = JobContext {
                     id: job.id,
                     workflow: job.record.member.map(|member| member.workflow),
                     chosen_id: job.record.spec().and_then(|spec| spec.chosen_id),
-                    retry: job.record.spec().map(|spec| spec.retry).unwrap_or_default(),
+                    retry: job.record.retry(),
                     confirm_start: false,
-                    unstarted: details.map_or(0, |details| count_unstarted(&details.attempts, receives)),
+                    unstarted: count_unstarted(timeline(FeatureLevel::RELEASE_0_7), receives),
+                    expiries: count_expiries(timeline(FeatureLevel::RELEASE_0_8)),
+                    is_unique: false,
                     sleeps: job.record.sleep_state().sleeps,
                     signal,
                     step: job.step,
@@ -196,12 +210,28 @@ fn count_unstarted(timeline: &[Attempt], receives: u32) -> u32 {
     let earlier = receives.saturating_sub(1);
     let (mut unstarted, mut was_unknown) = (earlier, false);
     for (attempt, _) in timeline.iter().rev().skip(1).zip(0..earlier) {
-        match &attempt.end {
-            Some((_, AttemptEnd::Failed(Some(error)))) if error.starts_with(UNKNOWN_JOB) => {
-                was_unknown = true
-            }
-            _ => unstarted -= 1,
+        if is_unknown(attempt) {
+            was_unknown = true;
+        } else {
+            unstarted -= 1;
         }
     }
     if was_unknown { unstarted } else { 0 }
+}
+
+/// `timeline` ends with the running attempt. A worker that did not know the job does not clear it of
+/// suspicion.
+fn count_expiries(timeline: &[Attempt]) -> u32 {
+    let started = timeline
+        .iter()
+        .rev()
+        .skip(1)
+        .filter(|attempt| !is_unknown(attempt));
+    started
+        .map_while(|attempt| matches!(attempt.end, Some((_, AttemptEnd::LeaseExpired))).then_some(1))
+        .sum()
+}
+
+fn is_unknown(attempt: &Attempt) -> bool {
+    matches!(&attempt.end, Some((_, AttemptEnd::Failed(Some(error)))) if error.starts_with(UNKNOWN_JOB))
 }

@@ -7,7 +7,7 @@ use laneway_storage::codec;
 use crate::api::RequestError;
 use crate::messages::outgoing::{JobRequest, Outgoing, name_in};
 use crate::messages::payloads::write_block;
-use crate::messages::{Error, Messages, Queue, validate};
+use crate::messages::{Attribute, Error, Messages, Queue, validate};
 
 pub(super) const ARGUMENT_BYTES_MAX: usize = 4 << 10;
 
@@ -25,6 +25,26 @@ pub(crate) struct Described {
 }
 
 impl Described {
+    /// `seal` returns `None` if the arguments need no encryption.
+    pub(super) fn new(
+        job: JobRequest,
+        attributes: &[Attribute],
+        body: &[u8],
+        seal: impl FnOnce(&[u8]) -> Result<Option<Vec<u8>>, RequestError>,
+    ) -> Result<Self, RequestError> {
+        let start = &body[..body.len().min(ARGUMENT_BYTES_MAX)];
+        let marked = [ARGUMENTS_MARK, start].concat();
+        Ok(Self {
+            spec: JobSpec {
+                name: name_in(attributes).unwrap_or_default().into(),
+                chosen_id: job.chosen_id,
+                retry: job.retry,
+                is_truncated: start.len() < body.len(),
+            },
+            arguments: seal(&marked)?.unwrap_or(marked),
+        })
+    }
+
     pub(crate) fn write(&self, blob: &mut Vec<u8>) -> JobOptions {
         JobOptions {
             spec: self.spec.clone(),
@@ -78,18 +98,9 @@ impl Messages {
             job,
             ..
         } = outgoing;
-        let start = &message.body[..message.body.len().min(ARGUMENT_BYTES_MAX)];
         let encrypts = controls.encrypts || queue.is_encrypted();
-        let marked = [ARGUMENTS_MARK, start].concat();
-        let sealed = self.keyring.seal_body(&queue.name, &marked, encrypts)?;
-        Ok(Described {
-            spec: JobSpec {
-                name: name_in(&message.attributes).unwrap_or_default().into(),
-                chosen_id: job.chosen_id,
-                retry: job.retry,
-                is_truncated: start.len() < message.body.len(),
-            },
-            arguments: sealed.unwrap_or(marked),
+        Described::new(*job, &message.attributes, &message.body, |arguments| {
+            self.keyring.seal_body(&queue.name, arguments, encrypts)
         })
     }
 }

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use laneway_core::internal::jobs::Confirms;
+
 use crate::messages::controls::dispatch::{Outcome, Permit};
 use crate::messages::header::Header;
 use crate::messages::jobs::context::Delivered;
 use crate::messages::lease::Lease;
 use crate::messages::lease_request::{Destination, LeaseRequest, LeaseVerb};
+use crate::messages::outgoing::name_in;
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{RouteError, Target};
 
@@ -37,7 +40,10 @@ impl Batch {
         source: Source,
         verb: LeaseVerb,
     ) -> Result<(Option<Self>, Option<Outcome>), RouteError<Error>> {
-        let confirms_start = matches!(verb, LeaseVerb::For(_));
+        let confirms = match &verb {
+            LeaseVerb::For(worker) => worker.confirms.clone(),
+            LeaseVerb::Plain | LeaseVerb::By(_) => Confirms::Nothing,
+        };
         let request = LeaseRequest {
             lease: self.lease,
             verb,
@@ -63,9 +69,7 @@ impl Batch {
             return Ok((None, outcome));
         };
         self.messages = messages;
-        if confirms_start {
-            self.mark_last_attempts();
-        }
+        self.mark_last_attempts(&confirms);
         self.open()?;
         Ok((Some(self), outcome))
     }
@@ -83,11 +87,12 @@ impl Batch {
     ///
     /// Uses the receive count, because the job's record clears its pending start when the lease expires.
     /// Reading that could let an attempt run unconfirmed. See `docs/adr/2026-12-31-confirmed-starts.md`.
-    fn mark_last_attempts(&mut self) {
+    fn mark_last_attempts(&mut self, confirms: &Confirms) {
         for Delivered { received, job } in &mut self.messages {
             if let Some(job) = job {
                 let count = received.message.receive_count;
-                job.confirm_start = job.retry.is_last_attempt(&self.queue.settings, count);
+                let name = name_in(&received.message.attributes).unwrap_or_default();
+                job.confirm_start = confirms.includes(&self.queue.settings, name, job.retry, count);
             }
         }
     }
@@ -100,7 +105,10 @@ impl Batch {
         for at in 0..self.messages.len() {
             let Delivered { received, job } = &mut self.messages[at];
             let message = &mut received.message;
-            Header::take(&mut message.attributes);
+            let header = Header::take(&mut message.attributes);
+            if let Some(job) = job {
+                job.is_unique = header.unique_key.is_some();
+            }
             let opened = job
                 .iter_mut()
                 .flat_map(|job| job.progress.iter_mut().chain(&mut job.signal))

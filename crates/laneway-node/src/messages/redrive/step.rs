@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::Task;
 use crate::api::RequestError;
 use crate::messages::idempotency::hash64;
+use crate::messages::jobs::restore::Restoration;
 use crate::messages::leader::{Apply, Leader};
 use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
 use crate::messages::placement::tenant_hash;
@@ -193,9 +194,11 @@ impl Step {
         // One table for the whole batch: a partition imports it once, so it must get its whole share.
         let table = owner.router.slots();
         let mut parts: BTreeMap<Route, (Vec<_>, Vec<_>, Vec<u8>)> = BTreeMap::new();
+        let mut records = Restoration::new(leader, &owner.keyring).await?;
         for (held, stored) in batch.messages.iter().zip(stored) {
             let position = held.position;
             if let Some(mut stored) = stored {
+                records.add(position, &mut stored, Some(held.destination));
                 let (copies, keys, blob) = parts
                     .entry(table.route(batch.slot_of(held, &stored)))
                     .or_default();
@@ -209,6 +212,7 @@ impl Step {
                 return Err(unreadable(&format!("the payload at {position:?} is missing")).into());
             }
         }
+        Box::pin(records.commit(leader, queue)).await?;
         let imports = parts.into_iter().map(|(route, (messages, keys, blob))| {
             let positions = messages.iter().map(|copy| copy.from).collect();
             let import = Import {

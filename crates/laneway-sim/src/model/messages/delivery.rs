@@ -1,7 +1,7 @@
 //! Receives, and the ways in which a delivery ends.
 
 use laneway_core::internal::controls::Grant;
-use laneway_core::internal::jobs::{JobEnd, JobRetry, JobStart};
+use laneway_core::internal::jobs::{JobEnd, JobRetry};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{
     Backoff, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive, Received, Rejection,
@@ -262,7 +262,7 @@ impl MessageModel {
                         SettleAction::Nack { .. } | SettleAction::Visibility { seconds: 0 }
                             if was_in_flight =>
                         {
-                            *start = JobStart::default();
+                            *start = super::starts::after_failure(*start);
                         }
                         _ => {}
                     }

@@ -102,9 +102,7 @@ impl MessageModel {
             ControlOp::ReceiveFor(receive, grant, worker)
             | ControlOp::ReceiveOldest(receive, grant, worker, _) => {
                 let received = self.receive(queue, receive, grant)?;
-                if worker.confirms_start {
-                    self.await_starts(queue, &received.messages);
-                }
+                self.await_starts(queue, &received.messages, &worker.confirms);
                 return Ok(MessageReply::Received(received));
             }
             ControlOp::ReceiveRetries(receive, grant, worker, lanes) => {
@@ -135,6 +133,8 @@ impl MessageModel {
                     .map(MessageReply::Imported);
             }
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
+            ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, &settle, which)),
+            ControlOp::RestoreJobs(jobs) => jobs.into_iter().for_each(|job| self.restore_job(queue, job)),
             ControlOp::Fence(token) => {
                 let fence = &mut self.job_queues.entry(id).or_default().fence;
                 *fence = token.max(*fence);

@@ -5,7 +5,7 @@ use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::internal::controls::REASON_EXPIRED;
 use laneway_core::internal::jobs::{
-    DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, RecordKind,
+    DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, RecordKind, RestoredJob,
 };
 use laneway_core::internal::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
@@ -91,6 +91,29 @@ impl MessageModel {
             None => JobId::of(slot, row.queue, row.message),
         };
         self.records.insert(id, record);
+    }
+
+    /// Only a dead letter without a record gets one, and only under a free id of its slot.
+    pub(super) fn restore_job(&mut self, holder: &Queue, job: RestoredJob) {
+        let (Some(at), Some(queue)) = (self.find(holder, job.dead_letter), self.queues.get(&job.queue))
+        else {
+            return;
+        };
+        let old = self.job_at(job.dead_letter).unwrap_or(job.id);
+        let lane = &self.messages[at].group;
+        if lane.source.is_none()
+            || lane.slot != job.id.slot()
+            || self.job(old).is_some()
+            || self.job(job.id).is_some()
+        {
+            return;
+        }
+        let mut record = Record::new(queue, job.dead_letter, job.sent, job.seed);
+        record.row.keep_seconds = job.keep_seconds;
+        record.row.end = Some((self.now.wall, JobEnd::DeadLettered));
+        record.spec = Some(job.options.spec);
+        self.records.remove(&old);
+        self.records.insert(job.id, record);
     }
 
     pub(super) fn job_at(&self, position: Position) -> Option<JobId> {

@@ -103,9 +103,11 @@ impl MessageModel {
         let named: Vec<Position> = match operation {
             _ if self.prepared.is_empty() => return false,
             Operation::Settle(settle)
-            | Operation::Control(ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle)) => {
-                settle.receipts.iter().map(|it| it.0.position).collect()
-            }
+            | Operation::Control(
+                ControlOp::Report(settle, _)
+                | ControlOp::SettleExpired(settle)
+                | ControlOp::GiveBack(settle, _),
+            ) => settle.receipts.iter().map(|it| it.0.position).collect(),
             Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers.iter().map(|it| it.receipt.position).collect()
             }

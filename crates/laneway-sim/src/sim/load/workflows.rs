@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join3;
+use laneway_core::internal::jobs::{Confirms, GiveBack};
 use laneway_node::internal::jobs::{
     AttemptEnd, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
 };
@@ -392,13 +393,17 @@ impl Run {
                 visibility_seconds: Some(VISIBILITY_SECONDS),
                 ..ReceiveRequest::default()
             };
-            let confirms = client.chance(80);
+            let confirms = if client.chance(80) {
+                Confirms::Last
+            } else {
+                Confirms::Nothing
+            };
             let receive = client
                 .broker
                 .on_queue(&self.queue, None, async move |api, queue, _| {
                     let stop = Box::pin(pending());
                     let context = ReceiveContext {
-                        confirms_start: confirms,
+                        confirms,
                         ..ReceiveContext::default()
                     };
                     api.receive_delivered(queue, request, ReceiveMode::Key(None), &context, stop)
@@ -406,6 +411,9 @@ impl Run {
                 });
             for Delivered { received, job } in receive.await.unwrap_or_default() {
                 let context = job.ok_or_else(|| format!("{received:?} is no job"))?;
+                if client.chance(5) && self.give_back(&mut client, &received).await {
+                    continue;
+                }
                 if context.confirm_start && !self.start(&mut client, &received, context.id).await? {
                     continue;
                 }
@@ -420,6 +428,27 @@ impl Run {
             }
         }
         Ok(())
+    }
+
+    /// Releases a job for a second. Returns false if the feature level is too low for that.
+    async fn give_back(&self, client: &mut Client, received: &ReceivedMessage) -> bool {
+        let action = SettleAction::Nack {
+            delay_seconds: Some(1),
+            error: None,
+        };
+        let request = SettleRequest {
+            receipts: vec![(received.receipt.to_string(), action)],
+            lenient: false,
+        };
+        let release = client
+            .broker
+            .on_queue(&self.queue, None, async move |api, queue, _| {
+                match api.give_back(queue, request, GiveBack::All, None).await {
+                    Err(error) if error.code.class() == laneway_node::api::ErrorClass::Invalid => Ok(false),
+                    result => result.map(|_| true),
+                }
+            });
+        release.await.unwrap_or(true)
     }
 
     /// Returns whether the job may run. [`judge_job`] checks that each run has used an attempt.

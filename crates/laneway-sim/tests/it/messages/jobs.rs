@@ -15,6 +15,7 @@ impl Generator {
     pub(super) fn draw_job(&mut self, queue: &Queue) -> Option<Operation> {
         let id = queue.queue_id();
         let operation = match self.rng.random_range(0..100) {
+            0..6 if self.has_workflows => self.restore(id)?,
             0..45 => self.send_jobs(queue),
             45..65 => self.release_due(queue),
             65..73 => {
@@ -86,7 +87,7 @@ impl Generator {
                     true if self.rng.random() => {
                         let worker = Recipient {
                             name: None,
-                            confirms_start: true,
+                            confirms: self.confirms(),
                         };
                         // Lanes of any queue, also those that are not ready or were purged.
                         let lanes = self.pair.machine.messages().heads().zip((0..4).cycle());

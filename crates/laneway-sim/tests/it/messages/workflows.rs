@@ -167,8 +167,43 @@ impl Generator {
         })
     }
 
+    pub(super) fn confirms(&mut self) -> Confirms {
+        let limit = DeclaredLimit::new(self.pick(&["", "other"]), self.pick(&[1, 2]));
+        self.pick(&[Confirms::Last, Confirms::Declared(vec![limit])])
+    }
+
+    /// For any messages, under their own job's id, another job's, or a new one.
+    pub(super) fn restore(&mut self, holder: QueueId) -> Option<ControlOp> {
+        let jobs = (0..4).map(|_| {
+            let dead_letter = self.any_message(holder)?.position;
+            let own = self.pair.machine.messages().job_id(dead_letter);
+            let other = self.jobs.iter().copied().choose(&mut self.rng);
+            let new = JobId(self.rng.random()).in_slot(dead_letter.lane.slot());
+            Some(RestoredJob {
+                dead_letter,
+                id: self.pick(&[own, own, other]).unwrap_or(new),
+                queue: self.pick(&self.queues.clone()),
+                sent: self.pair.machine.stamps().wall,
+                seed: self.rng.random(),
+                keep_seconds: 20,
+                options: self.options(),
+            })
+        });
+        jobs.collect::<Option<_>>().map(ControlOp::RestoreJobs)
+    }
+
     /// The place of a frame tells it from all others.
-    pub(super) fn report(&mut self, settle: Settle) -> ControlOp {
+    pub(super) fn report(&mut self, mut settle: Settle) -> ControlOp {
+        if self.rng.random_ratio(1, 6) {
+            for (_, action) in &mut settle.receipts {
+                if let SettleAction::Nack { error, .. } = action
+                    && self.rng.random_ratio(3, 4)
+                {
+                    *error = Some("unknown job \"a\"".to_owned());
+                }
+            }
+            return ControlOp::GiveBack(settle, self.pick(&[GiveBack::All, GiveBack::UnknownJobs]));
+        }
         if self.rng.random_ratio(1, 15) {
             return ControlOp::SettleExpired(settle);
         }

@@ -100,13 +100,15 @@ impl Engine<'_> {
             let Some(id) = self.tables.job_id_at(queue.queue_id(), leased.receipt.position) else {
                 continue;
             };
-            let mut retry = JobRetry::default();
-            self.edit_attempts(id, |record| {
-                record.start_attempt(worker.name.as_deref(), now);
-                retry = record.spec().map(|spec| spec.retry).unwrap_or_default();
-            });
-            let is_last = retry.is_last_attempt(&queue.settings, leased.receive_count);
-            self.edit_start(id, |start| start.is_pending = worker.confirms_start && is_last);
+            self.edit_attempts(id, |record| record.start_attempt(worker.name.as_deref(), now));
+            let record = &self.tables.records[&id];
+            let is_pending = worker.confirms.includes(
+                &queue.settings,
+                record.name(),
+                record.retry(),
+                leased.receive_count,
+            );
+            self.edit_start(id, |start| start.is_pending = is_pending);
             self.deliver_signal(id);
         }
     }
@@ -133,7 +135,9 @@ impl Engine<'_> {
             return;
         };
         let mut old = JobStart::default();
-        self.edit_start(id, |start| old = std::mem::take(start));
+        self.edit_start(id, |start| {
+            old = std::mem::replace(start, start.for_next_attempt())
+        });
         if self.tables.records[&id].details.is_none() {
             return;
         }

@@ -16,7 +16,9 @@ impl JobEnd {
     /// How a job ends whose message the operation deletes.
     pub(crate) fn of(operation: &Operation) -> Self {
         match operation {
-            Operation::Settle(_) | Operation::Control(ControlOp::Report(..)) => Self::Succeeded,
+            Operation::Settle(_) | Operation::Control(ControlOp::Report(..) | ControlOp::GiveBack(..)) => {
+                Self::Succeeded
+            }
             Operation::Control(ControlOp::PurgeWaiting(_)) => Self::Purged,
             Operation::Receive(_)
             | Operation::Expire(_)

@@ -1,9 +1,9 @@
-//! Giving back a last attempt whose lease ends before its worker has confirmed the start.
+//! Giving back an attempt that did not start: its lease ended unconfirmed, or its worker declined it.
 
 use crate::ids::QueueId;
-use crate::messages::jobs::{JobId, JobStart, START_RETURNS_MAX};
-use crate::messages::{DeliveryState, MessageKey, MessageReply, Position, Receipt};
-use crate::partition::messages::Engine;
+use crate::messages::jobs::{GiveBack, JobId, JobStart, START_RETURNS_MAX, UNKNOWN_JOB};
+use crate::messages::{DeliveryState, MessageKey, MessageReply, Position, Receipt, Settle, SettleAction};
+use crate::partition::messages::{Engine, plus_seconds};
 
 impl Engine<'_> {
     /// Succeeds for every live receipt, so a repeat succeeds too.
@@ -21,6 +21,72 @@ impl Engine<'_> {
         }
     }
 
+    /// Settles, but turns some nacks into releases with a delay.
+    pub(crate) fn give_back(&mut self, queue: QueueId, mut settle: Settle, which: GiveBack) -> MessageReply {
+        let mut given_back = Vec::new();
+        for (index, (receipt, action)) in std::mem::take(&mut settle.receipts).into_iter().enumerate() {
+            if self.release_nacked(queue, receipt, &action, which).is_some() {
+                given_back.push(index);
+            } else {
+                settle.receipts.push((receipt, action));
+            }
+        }
+        let mut reply = self.settle(queue, &settle);
+        if let MessageReply::Settled { results, .. } = &mut reply {
+            given_back
+                .into_iter()
+                .for_each(|index| results.insert(index, Ok(())));
+        }
+        reply
+    }
+
+    /// Changes nothing if it returns `None`.
+    fn release_nacked(
+        &mut self,
+        queue: QueueId,
+        receipt: Receipt,
+        action: &SettleAction,
+        which: GiveBack,
+    ) -> Option<()> {
+        let SettleAction::Nack { delay_seconds, error } = action else {
+            return None;
+        };
+        self.check_receipt(queue, receipt).ok()?;
+        let backoff = match which {
+            GiveBack::All => 0,
+            GiveBack::UnknownJobs => self.count_unknown(queue, receipt.position, error.as_deref()?)?,
+        };
+        let (seconds, now) = (delay_seconds.unwrap_or(backoff), self.now.lease);
+        self.edit_messages(&[receipt.position], |_, message| {
+            message.release();
+            if seconds > 0 {
+                message.state = DeliveryState::Delayed(plus_seconds(now, seconds));
+            }
+        });
+        self.undo_attempt(queue, receipt.position);
+        Some(())
+    }
+
+    /// Returns the backoff of an unknown job, or `None` if its attempt must fail.
+    fn count_unknown(&mut self, queue: QueueId, position: Position, error: &str) -> Option<u32> {
+        let (id, job) = self.tables.open_job_at(queue, position)?;
+        let (settings, returns) = (&self.tables.queue(queue)?.settings, job.start.unknown_returns());
+        if !error.starts_with(UNKNOWN_JOB) || returns >= job.retry().unknown_returns_max(settings) {
+            return None;
+        }
+        let deliveries = self
+            .tables
+            .record(position)?
+            .receive_count
+            .saturating_add(returns);
+        let backoff = job.retry().delay_after(settings, deliveries);
+        self.edit_record(id, |job| {
+            job.start.count_unknown_return();
+            job.error = Some(error.into());
+        });
+        Some(backoff)
+    }
+
     /// Releases the jobs of a page whose leases have expired unconfirmed. The caller refreshes the lane.
     pub(crate) fn return_unstarted(&mut self, queue: QueueId, page: Position) {
         if !self.tables.has_jobs_in(page.lane) {
@@ -36,7 +102,7 @@ impl Engine<'_> {
                 && let Some(id) = self.tables.job_id_at(queue, position)
                 && let Some(start) = self.tables.stored_job(id).map(|job| job.start)
                 && start.is_pending
-                && start.returns < START_RETURNS_MAX
+                && start.lost_returns() < START_RETURNS_MAX
             {
                 unstarted.push((at, position, id));
             }

@@ -38,6 +38,8 @@ pub(in crate::partition::messages) struct StepIndex {
     tallies: BTreeMap<(WorkflowId, u8), Tally>,
     pub(super) started: StartedJobs,
     pub(super) deadlines: BTreeSet<(WallTime, WorkflowId)>,
+    /// By [`Workflow::warning_time`].
+    pub(super) warnings: BTreeSet<(WallTime, WorkflowId)>,
     /// With the time of creation.
     pub(super) by_state: BTreeSet<(WorkflowState, WallTime, WorkflowId)>,
     /// Steps with jobs to start, skip or cancel.
@@ -111,6 +113,9 @@ impl Index {
         self.jobs
             .count_stored(&workflow.plan.project, workflow.plan.stored_bytes(), exists);
         set_member(&mut self.steps.deadlines, (workflow.deadline(), id), exists);
+        if let Some(time) = workflow.warning_time() {
+            set_member(&mut self.steps.warnings, (time, id), exists);
+        }
         set_member(
             &mut self.steps.by_state,
             (workflow.state, workflow.created, id),

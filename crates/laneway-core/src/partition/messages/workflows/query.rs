@@ -52,6 +52,12 @@ impl MessageTables {
             .filter_map(move |(_, _, id)| Some((*id, self.workflow(*id, now)?)))
     }
 
+    /// The workflows that are near their timeout or have timed out, the latest to do either first.
+    pub fn late_workflows(&self, now: WallTime) -> impl Iterator<Item = (WorkflowId, &Workflow)> {
+        let due = self.index.steps.warnings.range(..=(now, WorkflowId(u128::MAX)));
+        due.rev().map(|(_, id)| (*id, &self.workflows[id]))
+    }
+
     pub fn parked_workflows(&self) -> usize {
         self.workflows_in(WorkflowState::Parked, None, WallTime(0))
             .count()

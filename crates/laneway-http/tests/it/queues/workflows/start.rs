@@ -85,3 +85,107 @@ async fn start_is_asked_only_of_a_last_attempt_at_level_6() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_attempt_returns_if_only_the_worker_declares_it_the_last() {
+    for (level, name, counts) in [
+        (FeatureLevel::RELEASE_0_8, "send é", [1, 1]),
+        (FeatureLevel::RELEASE_0_8, "other", [1, 2]),
+        (FeatureLevel::RELEASE_0_7, "send é", [1, 2]),
+    ] {
+        let broker = &Broker::start_at(level).await;
+        create_pair(broker, "q").await;
+        send(
+            broker,
+            "q",
+            json!([{"body": "a", "keep": "1h", "attributes": {"job": name}}]),
+        )
+        .await;
+        let headers = "x-laneway-confirms-start: 1\r\nx-laneway-job-attempts: other=x&send+%C3%A9=1\r\n";
+        for count in counts {
+            let body = json!({"waitTime": 30, "visibilityTimeout": 1});
+            let message = call_with(broker, headers, "POST /q/receive", body)
+                .await
+                .expect(200)
+                .json()["messages"][0]
+                .take();
+            assert_eq!(message["receiveCount"], count, "{name} at {level}");
+            assert_eq!(message["job"]["confirmStart"] == true, counts == [1, 1]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_node_tells_of_expired_leases_which_a_delayed_release_keeps() {
+    let (first, others) = Broker::start_three().await;
+    let nodes = [&first, &others[0], &others[1]];
+    create_pair(&first, "q").await;
+    for node in nodes {
+        // This fails until the node knows the cluster's feature level.
+        let release = || {
+            call(
+                node,
+                "POST /q/release",
+                json!({"receipts": [{"receipt": "r", "delay": 1}]}),
+            )
+        };
+        until(async || release().await.status == 200).await;
+    }
+    send(
+        &first,
+        "q",
+        json!([{"body": "a", "keep": "1h", "uniqueKey": "k"}]),
+    )
+    .await;
+    for expiries in [Value::Null, json!(1)] {
+        assert_eq!(next_confirming(&first, "q", 1).await["job"]["expiries"], expiries);
+    }
+    for node in nodes {
+        let message = next(node, "q").await;
+        let job = &message["job"];
+        assert_eq!(
+            json!([message["receiveCount"], job["expiries"], job["unique"]]),
+            json!([3, 2, true])
+        );
+        let results = settle(
+            node,
+            "q/release",
+            json!(["r", {"receipt": message["receipt"], "delay": 2}]),
+        )
+        .await;
+        assert_eq!(column(&results, "/ok"), json!([false, true]));
+        assert_eq!(read(node, &path("jobs", &job["id"])).await["state"], "waiting");
+    }
+    end(&first, "q", "nack", &Value::Null).await;
+    assert_eq!(next(&first, "q").await["job"].get("expiries"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_are_given_back_from_level_8() {
+    for (level, state, status) in [
+        (FeatureLevel::RELEASE_0_7, "failed", 400),
+        (FeatureLevel::RELEASE_0_8, "ready", 200),
+    ] {
+        let broker = &Broker::start_at(level).await;
+        create_pair(broker, "q").await;
+        send(
+            broker,
+            "q",
+            json!([{"body": "a", "keep": "1h", "maxAttempts": 1}]),
+        )
+        .await;
+        let (message, error) = (next(broker, "q").await, "unknown job \"a\"");
+        settle(
+            broker,
+            "q/nack",
+            json!([{"receipt": message["receipt"], "error": error}]),
+        )
+        .await;
+        let job = read(broker, &path("jobs", &message["job"]["id"])).await;
+        assert_eq!(json!([job["state"], job["error"]]), json!([state, error]));
+        for (delay, status) in [(0, 200), (1, status), (u32::MAX, 400)] {
+            let body = json!({"receipts": [{"receipt": "r", "delay": delay}]});
+            call(broker, "POST /q/release", body).await.expect(status);
+        }
+    }
+}

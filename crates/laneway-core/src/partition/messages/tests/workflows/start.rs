@@ -9,7 +9,7 @@ impl Driver {
     fn receive_confirming(&mut self) -> Leased {
         let worker = Recipient {
             name: None,
-            confirms_start: true,
+            confirms: Confirms::Last,
         };
         let receive = ControlOp::ReceiveFor(self.receive_request(1), None, worker);
         match self.run(SOURCE, Operation::Control(receive)) {
@@ -97,5 +97,40 @@ fn a_jobs_own_last_attempt_is_given_back_without_a_dead_letter_queue() {
     for attempt in [1, 1, 1, 1, 1, 1, 2, 3] {
         assert_eq!(driver.receive_confirming().receive_count, attempt);
         driver.expire_lease(id);
+    }
+}
+
+#[test]
+fn an_unknown_job_gets_ten_deliveries_beside_its_lost_ones() {
+    for limit in [1, 3, 10] {
+        let mut driver = Driver::new(QueueType::Standard);
+        let (id, _) = driver.send_chosen(1, retrying(limit, None));
+        for delivery in 1..=10 {
+            if delivery == 10 {
+                driver.receive_confirming();
+                driver.expire_lease(id);
+            }
+            assert_eq!(
+                driver.end_of(id),
+                None,
+                "delivery {delivery} of a job with {limit}"
+            );
+            let nack = SettleAction::Nack {
+                delay_seconds: Some(1),
+                error: Some("unknown job \"a\"".to_owned()),
+            };
+            let settle = Settle {
+                receipts: vec![(driver.receive_confirming().receipt, nack)],
+                lenient: false,
+            };
+            driver.run(
+                SOURCE,
+                Operation::Control(ControlOp::GiveBack(settle, GiveBack::UnknownJobs)),
+            );
+            assert_eq!(driver.receive(SOURCE, 1), []);
+            driver.expire_lease(id);
+        }
+        assert_eq!(driver.end_of(id), Some(JobEnd::DeadLettered));
+        assert_eq!(driver.view(id).record.attempts, limit);
     }
 }
