@@ -96,6 +96,9 @@ enum Part {
     OlderCelery,
     /// Programs that run through a new CA, a new master key and a move to the standby. Only when asked for.
     Rotations,
+    /// The worker commands with jobs that block, crash and sleep, through deploys and an outage. Only when
+    /// asked for.
+    Workers,
 }
 
 #[derive(Clone, Copy)]
@@ -126,6 +129,9 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     }
     if args.only == Some(Part::Rotations) {
         return packages::check_rotations(&agents, &binary);
+    }
+    if args.only == Some(Part::Workers) {
+        return packages::check_workers(&binary);
     }
     let is_chosen =
         |name: &str| args.scenario.is_empty() || args.scenario.iter().any(|chosen| chosen == name);

@@ -59,6 +59,7 @@ pub(crate) const RELEASE: &[Step] = &[
     Step::new("frameworks", Heavy, Xtask("frameworks")),
     Step::new("faults", Heavy, Xtask("libraries --only faults")),
     Step::new("rotations", Heavy, Xtask("libraries --only rotations")),
+    Step::new("workers", Heavy, Xtask("libraries --only workers")),
     Step::new("upgrade", Heavy, Xtask("upgrade")),
     Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")),
     Step::new(

@@ -79,6 +79,14 @@ pub(super) fn check_rotations(agents: &[Agent], binary: &Path) -> Result<()> {
     run_with_agents("tests/slow_rotations.py", agents, binary)
 }
 
+pub(super) fn check_workers(binary: &Path) -> Result<()> {
+    install_python()?;
+    run(python_module("pytest")
+        .args(["--quiet", "-p", "no:cacheprovider", "-rP", "--numprocesses", "2"])
+        .arg("tests/slow_workers.py")
+        .env("LANEWAY_BINARY", binary))
+}
+
 fn run_with_agents(tests: &str, agents: &[Agent], binary: &Path) -> Result<()> {
     let command = |agent: &Agent| {
         let args = agent.args.iter().map(|arg| arg.to_string_lossy());
