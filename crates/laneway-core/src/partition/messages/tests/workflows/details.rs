@@ -280,3 +280,43 @@ fn a_large_result_stays_out_of_packs() {
         assert_eq!(driver.tables().packed_jobs(), is_packed);
     }
 }
+
+#[test]
+fn an_expired_record_is_restored_unless_its_id_was_taken() {
+    for (is_swept, is_taken) in [(false, false), (true, false), (true, true)] {
+        let mut driver = Driver::new(QueueType::Standard);
+        let (id, _) = driver.send_chosen(1, retrying(1, None));
+        let leased = driver.receive(SOURCE, 1);
+        driver.settle(&leased, NACK).unwrap();
+        driver.dead_letter();
+        let dead = driver.view(id).record;
+        driver.pass(KEEP.into());
+        if is_swept {
+            driver.apply(MessageCommand::Trim);
+        }
+        if is_taken {
+            driver.send_chosen(1, retrying(2, None));
+        }
+        let job = RestoredJob {
+            dead_letter: dead.position.unwrap(),
+            id,
+            queue: SOURCE,
+            sent: dead.sent,
+            seed: 1,
+            keep_seconds: KEEP,
+            options: JobOptions {
+                spec: dead.spec().unwrap().clone(),
+                arguments: Block { at: 0, bytes: 9 },
+            },
+        };
+        let holder = driver.tables().dead_letter_target(SOURCE).unwrap();
+        driver.run(holder, Operation::Control(ControlOp::RestoreJobs(vec![job])));
+        driver.check_values();
+        driver.replay();
+        let JobView { state, record, .. } = driver.view(id);
+        assert_eq!(
+            (state, record.message == dead.message),
+            (JobState::Ready, !is_taken)
+        );
+    }
+}
