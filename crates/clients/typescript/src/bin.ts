@@ -6,10 +6,13 @@ import { inspect, parseArgs } from 'node:util';
 import { log, logAttempt, logWarning } from './command/log.js';
 import { type Declarations, flushSends, loadModules } from './command/modules.js';
 import { Pool, type PoolOptions } from './command/pool.js';
+import { command } from './command/registry.js';
+import { owningRejections, watchRejections } from './command/rejections.js';
 import { isReloaded, runWithReload } from './command/reload.js';
 import { LanewayError, checkInteger, invalid, printable, textOf } from './errors.js';
-import { createJobWorker } from './job/worker.js';
+import { createJobWorker, inThisProcess } from './job/worker.js';
 import { type WorkOptions, runUntilSignal } from './queue.js';
+import { checkOnTimeout } from './worker/calls.js';
 import { detailsOf } from './worker/details.js';
 
 const USAGE = `Usage: laneway-worker MODULE... [OPTION]...
@@ -22,6 +25,7 @@ Runs the jobs and handlers that the modules declare or import, until SIGTERM or 
   --max-jobs-per-process N      replace a child process after this many jobs
   --max-memory-per-process MIB  replace a child process that holds more memory after a job
   --timeout SECONDS             fail an attempt after this time (default: no limit)
+  --on-timeout ACTION           retry at once, or wait until the handler has ended (default: retry)
   --start-timeout SECONDS       fail an attempt whose new child process takes longer to load the modules (default 120)
   --lease SECONDS               how long the jobs of a dead worker stay with it (default 30)
   --shutdown-timeout SECONDS    how long a stop waits for running jobs (default 25)
@@ -43,6 +47,7 @@ const NUMBER_FLAGS = {
 const FLAGS = {
   ...NUMBER_FLAGS,
   queue: { type: 'string', multiple: true },
+  'on-timeout': { type: 'string' },
   'prune-schedules': { type: 'boolean' },
   reload: { type: 'boolean' },
   help: { type: 'boolean', short: 'h' },
@@ -76,6 +81,7 @@ function parseFlags(): Settings | undefined {
   const options = {
     concurrency: number('processes', 1, 1_000) ?? number('concurrency', 1, 10_000) ?? 8,
     timeoutMs: number('timeout', 0.001, 2_000_000, 1000),
+    onTimeout: checkOnTimeout(values['on-timeout'], '--on-timeout'),
     leaseSeconds: number('lease', 1, 3_600),
     shutdownTimeoutMs: number('shutdown-timeout', 0, 86_400, 1000),
   };
@@ -118,12 +124,21 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
   const { modules, options, prunesSchedules } = settings;
   const pool = settings.pool && new Pool(modules, settings.pool);
   const workers = [
-    ...[...queues.values()].map((queue) =>
-      createJobWorker(queue, options, { execute: pool?.execute, observe: logAttempt, prunesSchedules }),
-    ),
+    ...[...queues.values()].map((queue) => {
+      const execute = pool?.execute ?? owningRejections(inThisProcess(queue, options));
+      return createJobWorker(queue, options, {
+        execute,
+        isIsolated: Boolean(pool),
+        observe: logAttempt,
+        prunesSchedules,
+      });
+    }),
     ...handlers.map((handler) => handler.worker(options)),
   ];
-  const stop = (): void => workers.forEach((worker) => worker.stop());
+  const stop = (): void => {
+    command.isExiting = true;
+    for (const worker of workers) worker.stop();
+  };
   const run = async (): Promise<void> => {
     for (const [queue, { jobs }] of queues) log('INFO', 'serving', { queue, jobs: [...jobs.keys()].join(' ') });
     for (const { queue, group } of handlers) log('INFO', 'serving', { queue, group });
@@ -132,6 +147,7 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
   };
   onDisconnect = stop;
+  watchRejections();
   await runUntilSignal({ run, stop }, logWarning);
 }
 

@@ -103,8 +103,9 @@ export class RetryAfter extends Error {
   override readonly name = 'RetryAfter';
   readonly delayMs: number;
 
-  constructor(delayMs: number, reason = `retry after ${delayMs} ms`) {
-    super(reason);
+  /** The failure's record keeps the class and stack of a `cause`. */
+  constructor(delayMs: number, reason = `retry after ${delayMs} ms`, options?: { cause?: unknown }) {
+    super(reason, options);
     this.delayMs = checkInteger('delayMs', Math.ceil(delayMs), 0, 12 * 3_600_000);
   }
 }
@@ -137,16 +138,6 @@ export class Sleep extends Error {
 /** Thrown by a handler: dead-letter the message now, with this reason. */
 export class DeadLetter extends Error {
   override readonly name = 'DeadLetter';
-}
-
-/**
- * A worker's shutdown has interrupted a job that must not run twice.
- * @internal
- */
-export class Interrupted extends DeadLetter {
-  constructor() {
-    super('interrupted by shutdown');
-  }
 }
 
 /** The status that a code has as the error of a whole request. The result of one message has no status. */

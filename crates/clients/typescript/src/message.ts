@@ -67,8 +67,11 @@ export class Delivery<R> implements Message {
   onDeadLetter: ((isCertain: boolean) => void) | undefined;
   /** If the broker has asked for it, this must succeed before the job's handler runs. */
   confirmStart: (() => Promise<void>) | undefined;
-  /** Whether `confirmStart` was called and has not succeeded. */
-  isConfirming = false;
+  /** Whether the job's handler waits for `confirmStart`, or for the worker to catch up after a stall. */
+  isStarting = false;
+  hasStarted = false;
+  /** The job allows one attempt. */
+  startsOnce = false;
   /** No other worker can get this job, so it runs on until the broker says that its lease has ended. */
   outlastsOutage = false;
   /**
@@ -121,6 +124,13 @@ export class Delivery<R> implements Message {
   copy(decode: (body: string) => unknown): Delivery<R> {
     const data = typeof this.#fields.data === 'object' ? decode(this.body) : this.#fields.data;
     return Object.assign(new Delivery({ ...this.#fields, data }, this.#receipt), { transaction: this.transaction });
+  }
+
+  /** The job's handler is called now. A wait before that must not use up its time. */
+  start(): void {
+    if (this.isStarting) this.timeout?.refresh();
+    this.isStarting = false;
+    this.hasStarted = true;
   }
 
   throwIfCancelled(): void {

@@ -15,8 +15,9 @@ import type { SendBuffer } from './send-buffer.js';
 import { batchHandlers } from './testing/switches.js';
 import type { Transport } from './transport.js';
 import type { FoundMessage, Letter } from './wire.js';
-import { type AdjustableWorker, type Observer, QueueWorker, type Worker } from './worker.js';
+import { type AdjustableWorker, QueueWorker, type Worker, type WorkerSettings } from './worker.js';
 import type { Batching } from './worker/batcher.js';
+import { checkOnTimeout } from './worker/calls.js';
 import type { Source } from './worker/source.js';
 
 const PAGE_SIZE = 100;
@@ -32,6 +33,7 @@ export const WORK_OPTIONS = [
   'leaseSeconds',
   'retryDelayMs',
   'timeoutMs',
+  'onTimeout',
   'shutdownTimeoutMs',
 ] as const;
 
@@ -63,15 +65,18 @@ export interface WorkOptions {
    * The maximum is 3,600. It replaces the queue's setting.
    */
   leaseSeconds?: number;
-  /** The delay after a first failure, for a queue that sets none. It doubles up to a minute, with jitter. The default is 1,000. */
+  /** The delay after a first failure, for a queue that sets none or has the default policy for jobs. It doubles up to a minute, with jitter. The default is 1,000. */
   retryDelayMs?: number;
   /**
    * Cancels a handler and fails its message after this time, unless it has begun to commit a transaction. The
    * default is no limit.
-   *
-   * A handler that ignores its signal may overlap later handlers.
    */
   timeoutMs?: number;
+  /**
+   * With `retry`, the default, a handler that ignores its timeout may overlap its retry and later handlers. With `wait`,
+   * it keeps its lease and its place until it ends.
+   */
+  onTimeout?: 'retry' | 'wait';
   /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
   shutdownTimeoutMs?: number;
 }
@@ -326,7 +331,7 @@ export function createWorker(
   createSource: (leaseSeconds: number, concurrency: number) => Source<unknown>,
   handler: Handler | Batching,
   options: WorkOptions | undefined,
-  observe?: Observer,
+  forJobs?: Pick<WorkerSettings, 'observe' | 'gate'>,
 ): AdjustableWorker {
   const { transport, log, workers } = context;
   const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
@@ -335,9 +340,11 @@ export function createWorker(
   const retryDelayMs = checkInteger('retryDelayMs', options?.retryDelayMs ?? 1_000, 0, 43_200_000);
   const timeoutMs =
     options?.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 1, 2 ** 31 - 1);
+  const waits = checkOnTimeout(options?.onTimeout) === 'wait';
+  const timeout = timeoutMs === undefined ? undefined : { ms: timeoutMs, waits, warn: log.warn };
   const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
   const source = createSource(leaseSeconds, concurrency);
-  const settings = { concurrency, prefetch, retryDelayMs, timeoutMs, shutdownTimeoutMs, log, observe };
+  const settings = { concurrency, prefetch, retryDelayMs, timeout, shutdownTimeoutMs, log, ...forJobs };
   const worker = new QueueWorker(transport, source, handler, settings);
   let running: Promise<void> | undefined;
   const run = async (): Promise<void> => {

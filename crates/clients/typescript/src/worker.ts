@@ -2,19 +2,9 @@
 
 import { AsyncResource } from 'node:async_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { inspect } from 'node:util';
 
-import {
-  AuthError,
-  DeadLetter,
-  Interrupted,
-  LanewayError,
-  Postpone,
-  RetryAfter,
-  Sleep,
-  UnavailableError,
-  textOf,
-} from './errors.js';
+import { command } from './command/registry.js';
+import { AuthError, LanewayError, UnavailableError, textOf } from './errors.js';
 import type { Log } from './logger.js';
 import type { Delivery, Handler } from './message.js';
 import { LONG_POLL_LATE_MS } from './one-address.js';
@@ -22,14 +12,16 @@ import { isTooLarge } from './split.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
 import { Batcher, type BatcherHost, type Batching } from './worker/batcher.js';
-import { awaitCommit, withTimeout } from './worker/calls.js';
-import { detailsOf, originalOf } from './worker/details.js';
+import { type Timeout, awaitCommit, withTimeout } from './worker/calls.js';
 import { reidentify } from './worker/identity.js';
 import { Leases, TICK_MS } from './worker/leases.js';
+import { type Observer, Outcomes, RELEASE } from './worker/outcomes.js';
 import { Planner, type ReceiveRequest, type Request } from './worker/planner.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
 import { type Batch, type Ending, type Received, type Source, toBatches } from './worker/source.js';
+import { Stalls, catchUp } from './worker/stalls.js';
+import { DEFER_MS, type SuspectGate } from './worker/suspects.js';
 import { TUNING } from './worker/tuning.js';
 
 /** The worker receives no more while this many batches wait for an ack or a `RetryAfter`. */
@@ -42,13 +34,11 @@ const TURN_MS_MAX = 20;
 const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
 const FLUSH_MS = 10_000;
+/** How long the worker command waits for cancelled handlers. By default, it then exits within the usual 30 s. */
+const ABANDON_MS = 3_000;
 /** How long a stop retries the report of its lost receives. It covers a failover, and delays a stop in an outage. */
 const REPORT_MS = 3_000;
 const WARN_INTERVAL_MS = 10_000;
-const RETRY_DELAY_MS_MAX = 60_000;
-const ERROR_CHARS_MAX = 1_024;
-const NO_SLEEP = 'cannot sleep: only a job of a standard queue can';
-const RELEASE: Ending = { action: 'release' };
 
 /** Consumes one queue. It does not handle signals. */
 export interface Worker {
@@ -64,25 +54,16 @@ export interface AdjustableWorker extends Worker {
   setConcurrency(concurrency: number): void;
 }
 
-/**
- * Hears how each call of the handler ended, instead of the worker's warnings about that. A handler that returned has
- * `succeeded` once the broker accepts its ack, and is `unconfirmed` if the worker gives up on getting a response.
- */
-export type Observer = (
-  delivery: Delivery<unknown>,
-  outcome: Ending | 'succeeded' | 'cancelled' | 'unconfirmed',
-  ms: number,
-) => void;
-
 export interface WorkerSettings {
   readonly concurrency: number;
   readonly prefetch: number | undefined;
   readonly retryDelayMs: number;
-  readonly timeoutMs: number | undefined;
+  readonly timeout: Timeout | undefined;
   readonly shutdownTimeoutMs: number;
   /** @internal */
   readonly log: Log;
-  readonly observe: Observer | undefined;
+  readonly observe?: Observer;
+  readonly gate?: SuspectGate;
 }
 
 export class QueueWorker<R> implements Worker {
@@ -93,12 +74,14 @@ export class QueueWorker<R> implements Worker {
   readonly #prefetch: Prefetch;
   readonly #settler: Settler<R>;
   readonly #leases: Leases<R>;
+  readonly #outcomes: Outcomes<R>;
+  readonly #stalls: Stalls;
+  /** The user's setting, which stalls can lower. */
+  #concurrency: number;
   readonly #ready = new Set<Batch<R>>();
   readonly #running = new Set<Batch<R>>();
   /** A lane can come again while a handler that lost its lease is still running. */
   readonly #runningLanes = new Set<string>();
-  /** For the observer: the handlers that have returned and wait for their ack, with their times. */
-  readonly #unacked = new Map<Delivery<R>, number>();
   /** The messages of ready and running batches that are not finished. */
   #unfinished = 0;
   readonly #planner: Planner;
@@ -107,17 +90,14 @@ export class QueueWorker<R> implements Worker {
   /** Counts the calls of the handler that have ended. */
   #handled = 0;
   #stallTimer: NodeJS.Timeout | undefined;
-  /** Those of the last receive that returned messages. */
-  #hints: Received<R>['hints'];
   #receiveFailures = 0;
   #receiveAt = 0;
   #turnAt = 0;
-  #tickedAt = 0;
   #warnedAt = -Infinity;
   #wasOutage = false;
   #scheduled = false;
   #stoppedAt: number | undefined;
-  #flushUntil = Infinity;
+  #cancelledAt = Infinity;
   #reportUntil = Infinity;
   #fatal: Error | undefined;
   #finish: (() => void) | undefined;
@@ -132,6 +112,12 @@ export class QueueWorker<R> implements Worker {
     const batchSize = typeof handler === 'function' ? undefined : handler.size;
     this.#prefetch = new Prefetch(settings.concurrency, source.receiveMax, settings.prefetch, batchSize);
     this.#planner = new Planner(this.#prefetch);
+    this.#concurrency = settings.concurrency;
+    this.#outcomes = new Outcomes(settings, (text) => this.#warn(text));
+    this.#stalls = new Stalls(source.leaseMs, {
+      tick: () => this.#scope.runInAsyncScope(() => this.#tick()),
+      hasDue: (now) => this.#leases.hasDue(now),
+    });
     const lost = (batch: Batch<R>): void => this.#cancel(batch, 'lease_lost', 'the lease has ended');
     const failed = (error: unknown): boolean => this.#noteError(error);
     this.#leases = new Leases(transport, source, { lost, failed });
@@ -140,7 +126,8 @@ export class QueueWorker<R> implements Worker {
       failed,
       settled: (batch) => {
         this.#leases.delete(batch);
-        if (this.#unacked.size > 0) for (const delivery of batch.deliveries) this.#observeAck(delivery, 'unconfirmed');
+        settings.gate?.leave(batch);
+        this.#outcomes.giveUp(batch.deliveries);
       },
       wake: () => this.#schedule(),
     });
@@ -148,7 +135,7 @@ export class QueueWorker<R> implements Worker {
 
   async run(): Promise<void> {
     this.#scope = new AsyncResource('LanewayWorker');
-    this.#tickedAt = performance.now();
+    this.#stalls.open(performance.now());
     const timer = setInterval(() => this.#tick(), TICK_MS);
     await new Promise<void>((resolve) => {
       this.#finish = resolve;
@@ -158,7 +145,9 @@ export class QueueWorker<R> implements Worker {
     clearInterval(timer);
     clearTimeout(this.#stallTimer);
     this.#settler.close();
-    for (const delivery of this.#unacked.keys()) this.#observeAck(delivery, 'unconfirmed');
+    this.#stalls.close();
+    for (const batch of this.#leases.batches()) this.#settings.gate?.leave(batch);
+    this.#outcomes.giveUp();
     if (this.#fatal) throw this.#fatal;
   }
 
@@ -170,9 +159,18 @@ export class QueueWorker<R> implements Worker {
   }
 
   setConcurrency(concurrency: number): void {
-    this.#prefetch.concurrency = concurrency;
+    this.#concurrency = concurrency;
+    this.#applyLimit();
     reidentify(this.#source.identity, concurrency);
     this.#schedule();
+  }
+
+  #applyLimit(): void {
+    this.#prefetch.concurrency = Math.min(this.#concurrency, this.#stalls.limit);
+  }
+
+  get #busy(): number {
+    return this.#handler instanceof Batcher ? this.#handler.busy : this.#running.size;
   }
 
   /** Runs `pump` once the handlers of this turn are done, so that their acks travel together. */
@@ -203,20 +201,29 @@ export class QueueWorker<R> implements Worker {
 
   #tick(): void {
     const now = performance.now();
+    const { gate } = this.#settings;
+    const { leaseMs } = this.#source;
+    const { limit } = this.#stalls;
+    const blockedMs = this.#stalls.tick(now, this.#busy);
+    this.#applyLimit();
+    if (limit >= this.#concurrency && this.#stalls.limit < this.#concurrency)
+      this.#warn('fewer handlers run at once while they block the event loop; use a worker thread or --processes');
     // A renewal is due after a third of the lease, so a longer block than the rest can end it.
-    if (now - this.#tickedAt > (this.#source.leaseMs * 2) / 3 && this.#leases.size > 0) {
+    if (blockedMs > (leaseMs * 2) / 3 && this.#leases.size > 0) {
       this.#warn(
-        `the event loop was blocked for ${Math.round(now - this.#tickedAt)} ms, so leases may have ended and their messages ` +
+        `the event loop was blocked for ${Math.round(blockedMs)} ms, so leases may have ended and their messages ` +
           'come again; use a worker thread or raise leaseSeconds',
       );
     }
-    this.#tickedAt = now;
     this.#leases.tick(now);
     for (const batch of this.#leases.batches()) {
       if (batch.postponed && now >= batch.postponed.until) this.#giveBack(batch);
+      else if (batch.postponed && gate?.delaysOthers(batch)) this.#giveBack(batch, batch.postponed.until - now);
     }
     for (const batch of this.#ready) {
       if (this.#isOverdue(batch, now)) this.#giveBack(batch);
+      // A suspect that waits for a long job would keep all other last attempts from running.
+      else if (gate?.mustWait(batch) && now - batch.receivedAt > leaseMs) this.#giveBack(batch, leaseMs);
     }
     if (this.#stoppedAt !== undefined) this.#tickShutdown(now, now - this.#stoppedAt);
     this.#schedule();
@@ -226,12 +233,25 @@ export class QueueWorker<R> implements Worker {
     if (elapsedMs >= POLL_GRACE_MS) for (const poll of this.#open.values()) poll?.abort();
     if (this.#running.size === 0 || elapsedMs >= this.#settings.shutdownTimeoutMs || this.#fatal instanceof AuthError) {
       for (const batch of this.#running) this.#cancel(batch, 'shutdown', 'the worker is stopping');
-      this.#flushUntil = Math.min(this.#flushUntil, now + FLUSH_MS);
+      this.#cancelledAt = Math.min(this.#cancelledAt, now);
     }
-    if (now >= this.#flushUntil) {
+    if (command.isExiting && now >= this.#cancelledAt + ABANDON_MS)
+      for (const batch of this.#running) this.#abandon(batch, now);
+    if (now >= this.#cancelledAt + FLUSH_MS) {
       this.#warn('stopped with unsettled messages, which come again when their leases end');
       this.#finish?.();
     }
+  }
+
+  /** Settles a batch as if its cancelled handler had ended, which the end of the process will bring about. */
+  #abandon(batch: Batch<R>, now: number): void {
+    const { current } = batch;
+    if (current && !batch.ending) {
+      const ending = this.#outcomes.endingOf(batch, current, current.signal.reason) ?? RELEASE;
+      this.#outcomes.observe(batch, current, ending, now - batch.startedAt);
+      this.#conclude(batch, ending);
+    }
+    this.#leave(batch);
   }
 
   #plan(): Request | undefined {
@@ -291,7 +311,7 @@ export class QueueWorker<R> implements Worker {
 
   #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
     const batches = toBatches(deliveries, !hints?.unorderedGroups);
-    this.#hints = hints;
+    this.#outcomes.needsBackoff = hints?.needsBackoff ?? false;
     const isOrdered = batches[0]?.lane !== undefined;
     this.#prefetch.noteReceived(deliveries.length, bytes, isOrdered, hints?.mayPrefetch ?? false, hints?.onePerGroup);
     this.#prefetch.noteReceiveTime(performance.now() - requestedAt);
@@ -301,6 +321,8 @@ export class QueueWorker<R> implements Worker {
       this.#ready.add(batch);
       if (this.#stoppedAt !== undefined) this.#giveBack(batch);
     }
+    if (this.#stoppedAt === undefined)
+      for (const batch of this.#settings.gate?.admit(batches) ?? []) this.#giveBack(batch, DEFER_MS);
     this.#turnAt = performance.now();
     this.#startHandlers();
     this.#watchForStall();
@@ -317,14 +339,14 @@ export class QueueWorker<R> implements Worker {
       ready: this.#ready,
       decode: (body) => this.#transport.codec.decode(body),
       claim: () => this.#claim(),
+      pause: () => this.#pause(),
       mustStop: (batch) => this.#mustStop(batch, performance.now()),
       call: async (deliveries, handle) => {
-        if (performance.now() - this.#turnAt > TURN_MS_MAX) await nextTurn();
         await this.#call(deliveries, handle);
         for (const delivery of deliveries) if (delivery.commit) await awaitCommit(delivery);
       },
       conclude: (batch, failed) =>
-        this.#conclude(batch, failed && this.#endingOf(batch, batch.current as Delivery<R>, failed.thrown)),
+        this.#conclude(batch, failed && this.#outcomes.endingOf(batch, batch.current as Delivery<R>, failed.thrown)),
       leave: (batch) => this.#leave(batch),
       warn: (text) => this.#warn(text),
       wake: () => this.#schedule(),
@@ -353,6 +375,7 @@ export class QueueWorker<R> implements Worker {
   /** Moves the next batch that can start from `ready` to `running`. */
   #claim(): Batch<R> | undefined {
     for (const batch of this.#ready) {
+      if (this.#settings.gate?.mustWait(batch)) continue;
       if (batch.lane !== undefined) {
         if (this.#runningLanes.has(batch.lane)) continue;
         this.#runningLanes.add(batch.lane);
@@ -367,14 +390,13 @@ export class QueueWorker<R> implements Worker {
   async #occupySlot(handler: Handler, first: Batch<R>): Promise<void> {
     for (let batch: Batch<R> | undefined = first; batch; batch = this.#claimSlot()) {
       for (let delivery = batch.current; delivery && !batch.ending && !batch.postponed; delivery = batch.current) {
-        if (performance.now() - this.#turnAt > TURN_MS_MAX) {
-          await nextTurn();
-          this.#turnAt = performance.now();
-        }
-        const now = performance.now();
+        for (let wait = this.#pause(); wait; wait = this.#pause()) await wait;
+        const now = (batch.startedAt = performance.now());
         const mustStop = this.#mustStop(batch, now);
         const ending = mustStop ? RELEASE : await this.#handle(handler, batch, delivery, now);
-        if (!mustStop) this.#observe(batch, delivery, ending, performance.now() - now);
+        // It was abandoned.
+        if (batch.ending) return;
+        if (!mustStop) this.#outcomes.observe(batch, delivery, ending, performance.now() - now);
         this.#conclude(batch, ending);
         if (this.#running.size > this.#prefetch.concurrency) break;
       }
@@ -382,8 +404,15 @@ export class QueueWorker<R> implements Worker {
     }
   }
 
+  /** What to wait for, if anything, before another handler starts. */
+  #pause(): Promise<unknown> | undefined {
+    if (performance.now() - this.#turnAt <= TURN_MS_MAX) return catchUp();
+    return nextTurn().then(() => (this.#turnAt = performance.now()));
+  }
+
   #mustStop(batch: Batch<R>, now: number): boolean {
-    return batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
+    if (batch.cancelled || this.#stoppedAt !== undefined) return true;
+    return now >= batch.expiresAt || this.#isOverdue(batch, now);
   }
 
   #conclude(batch: Batch<R>, ending: Ending | undefined): void {
@@ -408,22 +437,6 @@ export class QueueWorker<R> implements Worker {
     if (this.#mustStop(batch, performance.now())) this.#giveBack(batch);
   }
 
-  #observe(batch: Batch<R>, delivery: Delivery<R>, ending: Ending | undefined, ms: number): void {
-    const { observe } = this.#settings;
-    if (!observe) return;
-    if (ending) return observe(delivery, batch.cancelled && ending.action === 'release' ? 'cancelled' : ending, ms);
-    // The job may have been cancelled, or lost its lease, since the last renewal.
-    this.#unacked.set(delivery, ms);
-    delivery.onAck = (isAccepted) => this.#observeAck(delivery, isAccepted ? 'succeeded' : 'cancelled');
-  }
-
-  #observeAck(delivery: Delivery<R>, outcome: 'succeeded' | 'cancelled' | 'unconfirmed'): void {
-    const ms = this.#unacked.get(delivery);
-    if (ms === undefined) return;
-    this.#unacked.delete(delivery);
-    this.#settings.observe?.(delivery, outcome, ms);
-  }
-
   /** Returns nothing if the message is completed. */
   async #handle(
     handler: Handler,
@@ -436,7 +449,7 @@ export class QueueWorker<R> implements Worker {
       if (delivery.commit) await awaitCommit(delivery);
       return undefined;
     } catch (thrown) {
-      return this.#endingOf(batch, delivery, thrown);
+      return this.#outcomes.endingOf(batch, delivery, thrown);
     } finally {
       this.#handled++;
       this.#prefetch.noteHandled(performance.now() - startedAt);
@@ -447,53 +460,15 @@ export class QueueWorker<R> implements Worker {
     // In a scope of its own, what a handler stores with `AsyncLocalStorage.enterWith` reaches no other.
     const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
     for (const delivery of deliveries) delivery.scope = scope;
+    this.#stalls.noteRunning(this.#busy);
     const result = scope.runInAsyncScope(handle);
-    const { timeoutMs } = this.#settings;
-    return timeoutMs === undefined ? result : withTimeout(result, deliveries, timeoutMs);
-  }
-
-  #endingOf(batch: Batch<R>, delivery: Delivery<R>, thrown: unknown): Ending | undefined {
-    const error = thrown instanceof Sleep ? NO_SLEEP : textOf(thrown).slice(0, ERROR_CHARS_MAX);
-    if (delivery.transaction !== 'committed') {
-      if (batch.cancelled && !(thrown instanceof Interrupted)) return RELEASE;
-      if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
-      if (thrown instanceof Sleep && delivery.job) return { action: 'sleep', delayMs: thrown.delayMs };
-      if (this.#settings.log.takesErrors)
-        delivery.onDeadLetter = (isCertain) =>
-          delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, thrown, isCertain));
-      if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
-      if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
-    }
-    if (!this.#settings.observe) this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
-    return delivery.transaction === 'committed'
-      ? undefined
-      : { action: 'fail', error, details: detailsOf(thrown), delayMs: this.#retryDelayMs(delivery) };
-  }
-
-  #logLastFailure(delivery: Delivery<R>, thrown: unknown, isCertain: boolean): void {
-    // A settlement can be sent twice.
-    delivery.onDeadLetter = undefined;
-    const { id, job, queue, attempt, attributes } = delivery;
-    const what = attributes.job === undefined ? 'a message' : `the job ${JSON.stringify(attributes.job)}`;
-    const how = isCertain ? 'failed for the last time' : 'failed, perhaps for the last time';
-    const cause = detailsOf(thrown).stack ?? textOf(thrown).slice(0, ERROR_CHARS_MAX);
-    this.#settings.log.error(
-      `${what} of ${JSON.stringify(queue)} ${how} (id ${job?.id ?? id}, attempt ${attempt}): ${cause}`,
-      originalOf(thrown),
-    );
-  }
-
-  /** Returns nothing if the broker applies a backoff, of the job or of the queue. */
-  #retryDelayMs({ attempt, job, retryDelayMs }: Delivery<R>): number | undefined {
-    if (job?.hasBackoff) return undefined;
-    if (retryDelayMs !== undefined) return retryDelayMs;
-    const first = this.#settings.retryDelayMs;
-    if (!this.#hints?.needsBackoff || first === 0) return undefined;
-    return Math.max(first, Math.min(first * 2 ** (attempt - 1), RETRY_DELAY_MS_MAX)) * (0.5 + Math.random() / 2);
+    const { timeout } = this.#settings;
+    return timeout ? withTimeout(result, deliveries, timeout) : result;
   }
 
   #isOverdue(batch: Batch<R>, now: number): boolean {
-    if (now - batch.receivedAt <= HOLD_MS_MAX || !this.#prefetch.adapts) return false;
+    if (now - batch.receivedAt <= HOLD_MS_MAX || !this.#prefetch.adapts || this.#settings.gate?.holds(batch))
+      return false;
     this.#prefetch.reset();
     return true;
   }
@@ -512,11 +487,12 @@ export class QueueWorker<R> implements Worker {
   }
 
   /** Ends a batch that waits for a handler or for a `RetryAfter`. It leaves other batches alone. */
-  #giveBack(batch: Batch<R>): void {
+  #giveBack(batch: Batch<R>, deferMs?: number): void {
+    const release: Ending = { action: 'release', deferMs };
     if (this.#ready.delete(batch)) {
-      this.#end(batch, RELEASE);
+      this.#end(batch, release);
     } else if (batch.postponed) {
-      batch.ending = batch.postponed.ending;
+      batch.ending = deferMs ? release : batch.postponed.ending;
       batch.postponed = undefined;
     } else {
       return;
@@ -525,11 +501,13 @@ export class QueueWorker<R> implements Worker {
   }
 
   /** Stops work on a batch. What was completed is still acknowledged, in case the broker has kept the lease. */
-  #cancel(batch: Batch<R>, code: string, reason: string): void {
+  #cancel(batch: Batch<R>, code: 'lease_lost' | 'shutdown', reason: string): void {
     const { current } = batch;
     // A transaction that acknowledges the last message of a batch ends the lease itself.
     if (batch.cancelled || (current?.transaction && code === 'lease_lost')) return;
-    batch.cancelled = true;
+    batch.cancelled = code;
+    // Its handler may never end.
+    this.#settings.gate?.leave(batch);
     this.#giveBack(batch);
     if (!current || !this.#running.has(batch)) return;
     if (!this.#settings.observe) this.#warn(`cancelled the handler of message ${current.id}: ${reason}`);

@@ -76,7 +76,44 @@ for (const mode of ['--concurrency', '--processes']) {
     assert(lines[7].includes(String.raw` error="a\nb \u001b[2J\u009b\u202e\""`), lines[7]);
     assert.match(lines[8], / at=\S+jobs\.mjs:\d+"?$/);
   });
+
+  test(`${mode}: a RetryAfter keeps its cause, and a stop settles the jobs that ignore it`, async (t) => {
+    const { send, client, name, file, child, exit } = start(t, 'jobs.mjs', mode, '2', '--shutdown-timeout', '0');
+    const queue = client.messageQueue(name);
+    await assert.rejects((await send('busy')).result());
+    await until(async () => (await queue.deadLetters()).length > 0);
+    assert.equal((await queue.deadLetters())[0].failures[0].errorClass, 'RangeError');
+
+    const wait = queue.declare('wait');
+    const handles = await Promise.all([1, 2].map((maxAttempts) => wait.send({ file }, { maxAttempts })));
+    await Promise.all(handles.map(pidOf));
+    child.kill('SIGTERM');
+    assert.deepEqual(await exit, [0, null]);
+    assert.equal((await handles[1].status()).state, 'ready');
+    await assert.rejects(handles[0].result(), { error: 'interrupted by shutdown' });
+  });
 }
+
+test('an unhandled rejection fails only its job, and another uncaught error ends the process', async (t) => {
+  const worker = start(t, 'jobs.mjs');
+  const { send, file } = worker;
+  const neighbour = await send('wait', { file });
+  await pidOf(neighbour);
+  await assert.rejects((await send('forget', {})).result(), { error: /Cannot read properties of null/ });
+  const ended = await send('forget', { file });
+  await ended.result();
+  writeFileSync(file, '');
+  await until(() => worker.log.includes(`unhandled-rejection queue=${worker.name} job=forget id=${ended.id}`));
+  assert.equal(await neighbour.result(), 1);
+  await send('timer');
+  assert.deepEqual(await worker.exit, [1, null]);
+});
+
+test("an application's own listener keeps its unhandled rejections", async (t) => {
+  const worker = start(t, 'jobs.mjs', 'listener.mjs');
+  await (await worker.send('forget', {})).result();
+  await until(() => worker.log.includes('my own listener'));
+});
 
 test('a child that dies, passes its timeout or is cancelled is replaced, and the others keep their attempt', async (t) => {
   const { send, file } = start(t, 'jobs.mjs', '--processes', '2', '--lease', '9');
@@ -252,6 +289,7 @@ test('mistakes end it with a message and the code 2', async (t) => {
     [['jobs.mjs', '--queue', 'other'], /no jobs for the queue 'other', only for command\d+/],
     [['jobs.mjs', '--processes', '0'], /--processes must be a number from 1/],
     [['jobs.mjs', '--max-jobs-per-process', '1'], /need --processes/],
+    [['jobs.mjs', '--on-timeout', 'kill'], /--on-timeout must be 'retry' or 'wait'/],
     [['jobs.mjs', '--threads'], /Unknown option '--threads'/],
   ]) {
     const worker = start(t, ...args);

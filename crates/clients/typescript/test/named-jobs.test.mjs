@@ -211,3 +211,68 @@ test('what an older broker does not know asks for an upgrade', async (t) => {
   }
   await assert.rejects(client.jobs().next(), { name: 'NotFoundError', message: /listing jobs needs release 0.5/ });
 });
+
+test('scheduled runs overlap without a unique key', async (t) => {
+  const client = connect(t);
+  const queue = newQueue(client);
+  let running = 0;
+  queue.job('tick', (_, { signal }) => (running++, once(signal, 'abort')), { everyMs: 1_000 });
+  work(queue, { concurrency: 2, shutdownTimeoutMs: 0 });
+  await until(() => running === 2);
+});
+
+test("a declaration sets its schedule's unique key, and a start without one keeps it", async (t) => {
+  for (const [uniqueKey, stored] of [
+    ['a', 'a'],
+    [undefined, 'a'],
+    ['b', 'b'],
+  ]) {
+    const client = connect(t);
+    const queue = client.messageQueue('unique-schedule');
+    const job = queue.job('tick', () => {}, { cron: '@yearly', uniqueKey });
+    work(queue);
+    await (await job.send()).result();
+    assert.equal((await client.schedule('unique-schedule.tick').info()).message.uniqueKey, stored);
+    assert.throws(() => queue.job('plain', fail, { uniqueKey: 'a' }), /needs cron or everyMs/);
+    await client.close();
+  }
+});
+
+test("a worker's retry delay replaces only the default policy for jobs", async (t) => {
+  for (const [retryDelayMs, retry, backoff, delay] of [
+    [0, undefined, undefined, 0],
+    [1_000, undefined, undefined, 1],
+    [undefined, undefined, undefined, undefined],
+    [0, { delay: 7 }, undefined, undefined],
+    [0, undefined, { delayMs: 7_000 }, undefined],
+  ]) {
+    const proxy = await startProxy(t);
+    const client = connect(t, { urls: proxy.url });
+    const queue = newQueue(client);
+    const job = queue.job('job', fail, { backoff });
+    await queue.create();
+    if (retry) await client.call('PATCH /v1/queues/{id}', { path: { id: queue.name }, body: { retry } });
+    await job.send();
+    work(queue, { retryDelayMs });
+    const nack = () => proxy.requests.find(({ path }) => path.endsWith('/nack'));
+    await until(nack);
+    assert.equal(JSON.parse(nack().body).receipts[0].delay, delay);
+    await client.close();
+  }
+});
+
+test('an only attempt waits for a worker that knows the job, and a name that nobody knows is reported', async (t) => {
+  const errors = [];
+  const client = connect(t, { logger: { warn() {}, error: (text) => errors.push(text) } });
+  const queue = newQueue(client);
+  queue.job('other', fail);
+  const newer = await queue.declare('new', { maxAttempts: 1 }).send();
+  work(queue);
+  await until(async () => (await newer.status()).error);
+  queue.job('new', () => 'done');
+  assert.equal(await newer.result(), 'done');
+  const typo = await queue.declare('typo', { maxAttempts: 1, backoff: AT_ONCE }).send();
+  await assert.rejects(typo.result(), { error: 'unknown job "typo"' });
+  await client.close();
+  assert.deepEqual(new Set(errors.map((text) => /\(id (\S+),/.exec(text)[1])), new Set([typo.id]));
+});

@@ -6,6 +6,7 @@ import type * as v3 from './released/0.3.cjs';
 import type * as v4 from './released/0.4.cjs';
 import type * as v5 from './released/0.5.cjs';
 import type * as v6 from './released/0.6.cjs';
+import type * as v7 from './released/0.7.cjs';
 
 type Fits<From, To, Break> = [From] extends [To] ? never : Break;
 
@@ -306,6 +307,29 @@ export type Release06 = [
   None<ClassBreaks<v6.LaneQueue, now.LaneQueue>>,
   None<ClassBreaks<v6.MessageQueue, now.MessageQueue>>,
 ];
+
+export type Release07 = [
+  None<DataBreaks<v7.AdjustableWorker, now.AdjustableWorker>>,
+  None<DataBreaks<v7.BatchHandler, now.BatchHandler>>,
+  None<DataBreaks<v7.BatchMessage, now.BatchMessage>>,
+  None<DataBreaks<v7.BatchOptions, now.BatchOptions>>,
+  None<DataBreaks<v7.ClientOptions, now.ClientOptions>>,
+  None<DataBreaks<v7.Job, now.Job>>,
+  None<DataBreaks<v7.MessageQueueSettings, now.MessageQueueSettings>>,
+  None<ClassBreaks<v7.JobHandle, now.JobHandle>>,
+  None<ClassBreaks<v7.LaneQueue, now.LaneQueue>>,
+  None<ClassBreaks<v7.MessageQueue, now.MessageQueue>>,
+  None<ClassBreaks<v7.Sleep, now.Sleep>>,
+  None<MemberBreaks<typeof v7.testBatch, typeof testing.testBatch>>,
+  None<DataBreaks<{ at: string }, now.AsJson<{ at: Date }>>>,
+];
+
+/** A stand-in without `setConcurrency` is a `Worker`. */
+export function workers(queue: now.MessageQueue): now.Worker[] {
+  const real: ReturnType<typeof queue.jobWorker> = queue.jobWorker();
+  real.setConcurrency(2);
+  return [real, { run: async () => {}, stop() {} }];
+}
 
 type Send = Parameters<now.Transaction['send']>;
 

@@ -2,7 +2,7 @@
 
 import { dirname } from 'node:path';
 
-import type { Observer } from '../worker.js';
+import type { Observer } from '../worker/outcomes.js';
 
 const OUTCOMES = { release: 'released', sleep: 'sleeping', fail: 'failed', deadLetter: 'dead-lettered' } as const;
 

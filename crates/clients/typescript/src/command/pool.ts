@@ -8,7 +8,7 @@ import type { Executor } from '../job/worker.js';
 import type { Delivery } from '../message.js';
 import { withTimeout } from '../worker/calls.js';
 import { type ErrorDetails, withDetails } from '../worker/details.js';
-import { log } from './log.js';
+import { log, logWarning } from './log.js';
 import { START_FOLDER } from './modules.js';
 import { type Assignment, type Instruction, type Report, decodeThrown } from './protocol.js';
 
@@ -46,7 +46,9 @@ export class Pool {
       await child.ready;
       isAssigned = true;
       const result = child.run(delivery);
-      return await (timeoutMs === undefined ? result : (withTimeout(result, [delivery], timeoutMs) as typeof result));
+      return await (timeoutMs === undefined
+        ? result
+        : withTimeout(result, [delivery], { ms: timeoutMs, warn: logWarning }));
     } catch (error) {
       if (!isAssigned && delivery.signal.aborted) throw new Postpone(0);
       if (child.hasStarted || child.isHung || delivery.signal.aborted) throw error;
@@ -162,7 +164,10 @@ class Child {
 
   #confirmStart(): void {
     this.#delivery?.confirmStart?.().then(
-      () => this.#process.send('confirmed' satisfies Instruction),
+      () => {
+        this.#delivery?.start();
+        this.#process.send('confirmed' satisfies Instruction);
+      },
       () => this.kill(),
     );
   }

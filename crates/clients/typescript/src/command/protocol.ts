@@ -30,7 +30,8 @@ export type Report =
 
 export function encodeThrown(error: unknown): Thrown {
   const fields = { text: textOf(error), delayMs: 0, details: detailsOf(error) };
-  if (error instanceof RetryAfter) return { ...fields, kind: 'RetryAfter', delayMs: error.delayMs };
+  if (error instanceof RetryAfter)
+    return { ...fields, kind: 'RetryAfter', delayMs: error.delayMs, details: detailsOf(error.cause) };
   if (error instanceof Sleep) return { ...fields, kind: 'Sleep', delayMs: error.delayMs };
   if (error instanceof Postpone) return { ...fields, kind: 'Postpone', delayMs: error.delayMs };
   return { ...fields, kind: error instanceof DeadLetter ? 'DeadLetter' : 'Error' };
@@ -39,6 +40,7 @@ export function encodeThrown(error: unknown): Thrown {
 export function decodeThrown({ kind, text, delayMs, details }: Thrown): Error {
   if (kind === 'Sleep') return new Sleep(delayMs);
   if (kind === 'Postpone') return new Postpone(delayMs);
-  if (kind === 'RetryAfter') return new RetryAfter(delayMs, text);
+  if (kind === 'RetryAfter')
+    return new RetryAfter(delayMs, text, details.stack ? { cause: withDetails(new Error(text), details) } : undefined);
   return withDetails(kind === 'DeadLetter' ? new DeadLetter(text) : new Error(text), details);
 }

@@ -15,4 +15,4 @@ export interface DeclaredHandler {
 }
 
 /** @internal */
-export const command: { queues?: Set<JobQueue>; handlers?: DeclaredHandler[] } = {};
+export const command: { queues?: Set<JobQueue>; handlers?: DeclaredHandler[]; isExiting?: boolean } = {};

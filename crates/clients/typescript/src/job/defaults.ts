@@ -52,3 +52,7 @@ export function deletionRisk(info: MessageQueueInfo): string | undefined {
   const hours = Number((info.retention / 3600).toPrecision(3));
   return `deletes jobs that wait for ${hours} hours; set deadLetterOnRetention to keep them`;
 }
+
+export function hasDefaultRetry({ retry }: MessageQueueInfo): boolean {
+  return retry?.delay === RETRY.delay && retry.backoff === RETRY.backoff && retry.maxDelay === RETRY.maxDelay;
+}

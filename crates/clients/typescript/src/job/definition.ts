@@ -2,18 +2,40 @@
 
 import { AsyncResource } from 'node:async_hooks';
 
-import { DeadLetter, Postpone, RetryAfter, Sleep, checkInteger, checkOptions, invalid, textOf } from '../errors.js';
+import {
+  DeadLetter,
+  Postpone,
+  RetryAfter,
+  Sleep,
+  checkInteger,
+  checkName,
+  checkOptions,
+  invalid,
+  textOf,
+} from '../errors.js';
+import { Delivery } from '../message.js';
 import { around } from '../middleware.js';
 import { checkHandler } from '../queue.js';
 import { type RetryOptions, encodeRetries } from '../retries.js';
+import { checkOnTimeout } from '../worker/calls.js';
 import { insteadOf } from '../worker/details.js';
 import { type Job, encodeValue } from './context.js';
 import { parseGuarded } from './integers.js';
 import type { Attempt, JobQueue } from './queue.js';
 import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema, describe } from './sender.js';
+import { startHandler } from './starts.js';
 import { testJob } from './testing.js';
 
-const HANDLER_OPTIONS = ['retryOn', 'giveUpOn', 'timeoutMs', 'cron', 'everyMs', 'timeZone'] as const;
+const HANDLER_OPTIONS = [
+  'retryOn',
+  'giveUpOn',
+  'timeoutMs',
+  'onTimeout',
+  'cron',
+  'everyMs',
+  'timeZone',
+  'uniqueKey',
+] as const;
 
 type ErrorClass = abstract new (...args: never) => unknown;
 
@@ -26,12 +48,16 @@ export interface JobOptions extends RetryOptions {
   giveUpOn?: readonly ErrorClass[];
   /** Overrides the worker's `timeoutMs`. */
   timeoutMs?: number;
+  /** Overrides the worker's `onTimeout`. */
+  onTimeout?: 'retry' | 'wait';
   /** A worker that starts puts the schedule `<queue>.<job>`. Its runs get `{}` as arguments. */
   cron?: string;
   /** The time between runs, instead of `cron`. */
   everyMs?: number;
   /** The IANA time zone of `cron`. The default is `UTC`. */
   timeZone?: string;
+  /** The unique key of the scheduled runs, so that they do not overlap. Without it, the schedule keeps the one that it has. */
+  uniqueKey?: string;
 }
 
 /** What a queue's `job` returns. `Args` is the type of its arguments, and `R` that of its result. */
@@ -54,11 +80,12 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
     this.#queue = queue;
     this.#handler = handler;
     this.#options = { ...options };
-    const { timeoutMs, cron, everyMs, timeZone } = options;
+    const { timeoutMs, cron, everyMs, timeZone, uniqueKey } = options;
     queue.declare(name, {
       retries: encodeRetries(options),
       timeoutMs,
-      schedule: (cron ?? everyMs) === undefined ? undefined : { cron, everyMs, timeZone },
+      onTimeout: checkOnTimeout(options.onTimeout),
+      schedule: (cron ?? everyMs) === undefined ? undefined : { cron, everyMs, timeZone, uniqueKey },
       execute: (attempt, job) => this.#execute(attempt, job),
     });
   }
@@ -90,9 +117,9 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
     const { schema } = this.#options;
     const checked = schema ? await schema['~standard'].validate(body) : { value: body };
     if (checked.issues) throw new DeadLetter(describe(checked.issues));
-    if (attempt.confirmStart) await attempt.confirmStart();
     const handler = this.#handler;
-    return handler(checked.value, job);
+    const handle = (): unknown => handler(checked.value, job);
+    return attempt instanceof Delivery ? startHandler(attempt, handle) : handle();
   }
 
   #givesUpOn(error: unknown): boolean {
@@ -105,10 +132,12 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
 
 function checkJobOptions(options: JobOptions): void {
   checkOptions('a job', options, [...DECLARE_OPTIONS, ...HANDLER_OPTIONS]);
-  const { timeoutMs, cron, everyMs, timeZone } = options;
+  const { timeoutMs, cron, everyMs, timeZone, uniqueKey } = options;
   if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, 2 ** 31 - 1);
   if (cron !== undefined && everyMs !== undefined) throw invalid('a job takes cron or everyMs, not both');
   if (timeZone !== undefined && cron === undefined) throw invalid('timeZone needs cron');
+  if (uniqueKey !== undefined && checkName('uniqueKey', uniqueKey) && (cron ?? everyMs) === undefined)
+    throw invalid("a declaration's uniqueKey needs cron or everyMs; otherwise pass it to send");
   for (const name of ['retryOn', 'giveUpOn'] as const) {
     const classes: unknown = options[name] ?? [];
     // An arrow function has no prototype, so `instanceof` would throw.

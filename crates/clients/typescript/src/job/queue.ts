@@ -17,7 +17,7 @@ import { createDeadLetterQueue, createWithDefaults } from './defaults.js';
 export const KEEP_MS = 24 * 3_600_000;
 
 /** @internal */
-export type Attempt = Partial<Pick<Delivery<string>, 'body' | 'data' | 'confirmStart' | 'scope'>>;
+export type Attempt = Partial<Pick<Delivery<string>, 'body' | 'data' | 'scope'>>;
 
 /**
  * What a worker needs of a declared job.
@@ -26,7 +26,8 @@ export type Attempt = Partial<Pick<Delivery<string>, 'body' | 'data' | 'confirmS
 export interface Declared {
   readonly retries: Retries;
   readonly timeoutMs: number | undefined;
-  readonly schedule: Pick<ScheduleSettings, 'cron' | 'everyMs' | 'timeZone'> | undefined;
+  readonly onTimeout: 'retry' | 'wait' | undefined;
+  readonly schedule: Pick<ScheduleSettings, 'cron' | 'everyMs' | 'timeZone' | 'uniqueKey'> | undefined;
   /** Returns the result as JSON text, if there is one. */
   execute(attempt: Attempt, job: Job): Promise<string | undefined>;
 }
@@ -42,6 +43,8 @@ export class JobQueue {
   canDeadLetter = true;
   /** True once a worker has seen that it limits its messages in flight. */
   limitsInFlight = false;
+  /** True while a worker sees the retry policy that the library gives a queue of jobs. */
+  hasDefaultRetry = false;
   #creating: Promise<void> | undefined;
 
   constructor(context: Context, name: string) {

@@ -12,20 +12,32 @@ export async function putSchedules(queue: JobQueue): Promise<void> {
   const { transport } = queue.context;
   for (const [name, { schedule, retries }] of queue.jobs) {
     if (!schedule) continue;
-    const { everyMs, ...times } = schedule;
+    const parameter = `${queue.name}.${name}`;
+    const { everyMs, uniqueKey = await storedUniqueKey(queue, parameter), ...times } = schedule;
     const message = {
       body: '{}',
       attributes: { job: name },
+      uniqueKey,
       ...((await hasNamedJobs(transport)) && { keep: KEEP_MS / 1000 }),
       ...((await queue.takesRetries()) && retries),
     };
     const every = toSeconds('everyMs', everyMs);
     const body = toJson({ queue: queue.name, ...times, every, message } satisfies ScheduleSpec);
-    const request = { parameter: `${queue.name}.${name}`, query: { keepPaused: true }, body };
+    const request = { parameter, query: { keepPaused: true }, body };
     await transport.request('PUT /v1/schedules/{name}', request).catch((error: LanewayError) => {
       error.message = `cannot put the schedule of job ${JSON.stringify(name)}: ${error.message}`;
       throw error;
     });
+  }
+}
+
+/** An operator may have set it. */
+async function storedUniqueKey({ context }: JobQueue, parameter: string): Promise<string | undefined> {
+  try {
+    return (await context.transport.request('GET /v1/schedules/{name}', { parameter })).message.uniqueKey ?? undefined;
+  } catch (error) {
+    if (error instanceof NotFoundError || isForbidden(error)) return undefined;
+    throw error;
   }
 }
 

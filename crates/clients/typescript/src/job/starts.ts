@@ -9,8 +9,23 @@ import { sendSplitting } from '../split.js';
 import { type Transport, backoffMs } from '../transport.js';
 import { verdictOf } from '../worker/message-source.js';
 import type { Verdict } from '../worker/source.js';
+import { catchUp } from '../worker/stalls.js';
 
 const RECEIPTS_MAX = 100;
+
+/** Jobs that are confirmed or validated together would otherwise block the event loop one after another. */
+export async function startHandler(delivery: Delivery<unknown>, handle: () => unknown): Promise<unknown> {
+  if (delivery.confirmStart) await delivery.confirmStart();
+  for (let wait = catchUp(); wait; wait = catchUp()) {
+    delivery.throwIfCancelled();
+    // A middleware can call the handler more than once.
+    delivery.isStarting = !delivery.hasStarted;
+    await wait;
+  }
+  if (delivery.isStarting) delivery.throwIfCancelled();
+  delivery.start();
+  return handle();
+}
 
 export class Starts {
   readonly #transport: Transport;
@@ -26,18 +41,15 @@ export class Starts {
   /** Retries while the lease lasts. If it throws, the delivery is cancelled, and its handler must not run. */
   async confirm(delivery: Delivery<string>): Promise<void> {
     delivery.throwIfCancelled();
-    delivery.isConfirming = true;
+    delivery.isStarting = true;
     const cancelled = once(delivery.signal, 'abort');
     for (let failures = 0; ; failures++) {
       const verdict = await Promise.race([this.#attempt(delivery.receipt), cancelled]);
       if (verdict === 'lost') delivery.cancel(new LanewayError('the lease has ended', { code: 'lease_lost' }));
       if (verdict === 'retry') await sleep(backoffMs(failures), undefined, { ref: false });
       delivery.throwIfCancelled();
-      if (verdict === 'ok') break;
+      if (verdict === 'ok') return;
     }
-    delivery.isConfirming = false;
-    // A failover must not use up the handler's time.
-    delivery.timeout?.refresh();
   }
 
   async #attempt(receipt: string): Promise<Verdict> {

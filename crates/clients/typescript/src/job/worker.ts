@@ -1,34 +1,32 @@
 /** A worker that runs the declared jobs of a queue. */
 
-import {
-  DeadLetter,
-  Interrupted,
-  LanewayError,
-  Postpone,
-  Sleep,
-  checkInteger,
-  checkOptions,
-  invalid,
-  textOf,
-} from '../errors.js';
+import { DeadLetter, LanewayError, Postpone, Sleep, checkInteger, checkOptions, invalid, textOf } from '../errors.js';
 import type { MessageQueueInfo } from '../info.js';
 import type { Delivery, Message } from '../message.js';
 import { WORK_OPTIONS, type WorkOptions, createWorker } from '../queue.js';
+import { remember } from '../remember.js';
 import { delayMsAfter } from '../retries.js';
-import type { AdjustableWorker, Observer } from '../worker.js';
+import type { AdjustableWorker } from '../worker.js';
 import { withTimeout } from '../worker/calls.js';
 import { insteadOf } from '../worker/details.js';
 import { MessageSource } from '../worker/message-source.js';
+import { type Observer, workerBackoffMs } from '../worker/outcomes.js';
 import type { Receive, Received } from '../worker/source.js';
+import { SuspectGate } from '../worker/suspects.js';
 import { RunningJob, maxAttemptsOf } from './context.js';
-import { deletionRisk } from './defaults.js';
+import { deletionRisk, hasDefaultRetry } from './defaults.js';
 import { type Declared, type JobQueue, isForbidden, isMissingQueue } from './queue.js';
 import { putSchedules, reportStaleSchedules } from './schedules.js';
 import { Starts } from './starts.js';
 
-const CONFIRMS_START = { 'x-laneway-confirms-start': '1' };
+/** The broker reads no more of the declared attempt limits. */
+const LIMITS_MAX = 32;
+const LIMITS_BYTES_MAX = 2_048;
 /** Keeps a job whose start is always refused, as by a proxy, from coming again in a tight loop. */
 const UNCONFIRMED_DELAY_MS = 1_000;
+
+/** A crash ends the jobs of all queues. */
+const processGate = new SuspectGate();
 
 /** Runs one attempt within the timeout, and returns the JSON text of its result. */
 export type Executor = (
@@ -40,6 +38,8 @@ export type Executor = (
 /** What the worker command sets. */
 interface CommandOptions {
   execute?: Executor;
+  /** Whether `execute` gives each job a process of its own. */
+  isIsolated?: boolean;
   observe?: Observer;
   prunesSchedules?: boolean;
 }
@@ -47,7 +47,7 @@ interface CommandOptions {
 export function createJobWorker(
   queue: JobQueue,
   options: WorkOptions,
-  { execute = inThisProcess(queue), observe, prunesSchedules = false }: CommandOptions = {},
+  { execute = inThisProcess(queue, options), isIsolated, observe, prunesSchedules = false }: CommandOptions = {},
 ): AdjustableWorker {
   checkOptions("a message queue's worker", options, WORK_OPTIONS);
   if (queue.jobs.size === 0) throw invalid(`the queue ${JSON.stringify(queue.name)} has no jobs; declare them first`);
@@ -58,20 +58,28 @@ export function createJobWorker(
     const job = findJob(queue, delivery);
     try {
       checkAttempts(queue, job, delivery);
-      // In a group or under a limit on messages in flight, the next job could start beside this one.
-      const isIndependent = delivery.lane === undefined && !queue.limitsInFlight;
-      delivery.outlastsOutage = allowsOneAttempt(job, delivery) && queue.canDeadLetter && isIndependent;
+      // With a group, a unique key or a limit on messages in flight, the next job could start beside this one.
+      const isIndependent = delivery.lane === undefined && !delivery.job?.unique && !queue.limitsInFlight;
+      delivery.startsOnce = (delivery.job?.maxAttempts ?? job.retries.maxAttempts) === 1;
+      delivery.outlastsOutage = delivery.startsOnce && queue.canDeadLetter && isIndependent;
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
       // A handler that returns because its signal has aborted has not done its work.
       delivery.throwIfCancelled();
       if (delivery.job) delivery.result = result;
     } catch (error) {
+      const { backoff } = job.retries;
+      if (backoff) delivery.retryDelayMs = delayMsAfter(delivery.attempt, backoff);
+      else if (others.retryDelayMs !== undefined && queue.hasDefaultRetry)
+        delivery.retryDelayMs = workerBackoffMs(others.retryDelayMs, delivery.attempt);
       throw failureOf(queue, job, delivery, error);
     }
   };
   const source = (leaseSeconds: number, concurrency: number): JobSource =>
-    new JobSource(queue, leaseSeconds, concurrency, prunesSchedules);
-  return createWorker(queue.context, source, handle, others, observe);
+    new JobSource(queue, leaseSeconds, concurrency, {
+      prunesSchedules,
+      watchesRetry: others.retryDelayMs !== undefined,
+    });
+  return createWorker(queue.context, source, handle, others, { observe, gate: isIsolated ? undefined : processGate });
 }
 
 /** The broker does not know the limit of a job that was sent without it, and an attempt that kills its worker reports nothing. */
@@ -81,19 +89,12 @@ function checkAttempts(queue: JobQueue, { retries }: Declared, { attempt, job }:
     throw new DeadLetter(`no attempts left: the job allows ${maxAttempts}`);
 }
 
-function allowsOneAttempt({ retries }: Declared, { job }: Delivery<string>): boolean {
-  return (job?.maxAttempts ?? retries.maxAttempts) === 1;
-}
-
 /** Applies the job's declaration to a failed attempt, and returns the error that settles it. */
 function failureOf(queue: JobQueue, job: Declared, delivery: Delivery<string>, error: unknown): unknown {
   if (error instanceof Postpone || error instanceof Sleep) return error;
   // The handler has not run, so the job keeps its attempt.
-  if (delivery.isConfirming && delivery.signal.aborted) return new Postpone(UNCONFIRMED_DELAY_MS);
-  if (allowsOneAttempt(job, delivery) && (delivery.signal.reason as LanewayError | undefined)?.code === 'shutdown')
-    return new Interrupted();
-  const { maxAttempts = Infinity, backoff } = job.retries;
-  delivery.retryDelayMs = backoff && delayMsAfter(delivery.attempt, backoff);
+  if (delivery.isStarting && delivery.signal.aborted) return new Postpone(UNCONFIRMED_DELAY_MS);
+  const { maxAttempts = Infinity } = job.retries;
   // The broker would deliver a dead letter again at once.
   if (!queue.canDeadLetter) return error instanceof DeadLetter ? insteadOf(error, new Error(textOf(error))) : error;
   // A send's own limit is left to the broker.
@@ -109,31 +110,58 @@ export function findJob(queue: JobQueue, { attributes }: Message): Declared {
   throw new LanewayError(`unknown job ${JSON.stringify(attributes.job ?? '')}`, { code: 'unknown_job' });
 }
 
-export function inThisProcess({ context }: JobQueue): Executor {
+export function inThisProcess({ context }: JobQueue, options: WorkOptions = {}): Executor {
   return (job, delivery, timeoutMs) => {
     const running = new RunningJob(context.transport, job, delivery, (progress) => (delivery.progress = progress));
     const result = job.execute(delivery, running);
-    return timeoutMs === undefined ? result : (withTimeout(result, [delivery], timeoutMs) as typeof result);
+    const waits = (job.onTimeout ?? options.onTimeout) === 'wait';
+    return timeoutMs === undefined
+      ? result
+      : withTimeout(result, [delivery], { ms: timeoutMs, waits, warn: context.warn });
   };
 }
+
+/** Tells the broker which attempts are last by a declaration. A lost delivery harms the lowest limits most. */
+function attemptLimits({ jobs }: JobQueue): string {
+  const limits = [...jobs].flatMap(([name, { retries }]) =>
+    retries.maxAttempts ? { name, limit: retries.maxAttempts } : [],
+  );
+  const header = new URLSearchParams();
+  for (const { name, limit } of limits.sort((a, b) => a.limit - b.limit).slice(0, LIMITS_MAX)) {
+    header.append(name, String(limit));
+    if (String(header).length > LIMITS_BYTES_MAX) header.delete(name);
+  }
+  return String(header);
+}
+
+type SourceOptions = Record<'prunesSchedules' | 'watchesRetry', boolean>;
 
 /** Prepares the queue as part of the first receive, so that a worker waits for a broker that is down, and can stop meanwhile. */
 class JobSource extends MessageSource {
   readonly #queue: JobQueue;
-  readonly #prunesSchedules: boolean;
+  readonly #options: SourceOptions;
+  readonly #headers: Record<string, string> = { 'x-laneway-confirms-start': '1' };
   readonly #starts: Starts;
+  /** A policy that someone sets later wins over the worker's delay too. */
+  readonly #refreshRetry = remember(async () => {
+    const info = await this.#queue.context.transport
+      .request('GET /v1/queues/{id}', { parameter: this.queue })
+      .catch(() => undefined);
+    if (info) this.#queue.hasDefaultRetry = hasDefaultRetry(info);
+  });
   #isPrepared = false;
 
-  constructor(queue: JobQueue, leaseSeconds: number, concurrency: number, prunesSchedules: boolean) {
+  constructor(queue: JobQueue, leaseSeconds: number, concurrency: number, options: SourceOptions) {
     super(queue.context.transport, queue.name, leaseSeconds, concurrency);
     this.#queue = queue;
     this.#starts = new Starts(queue.context.transport, queue.name);
-    this.#prunesSchedules = prunesSchedules;
+    this.#options = options;
   }
 
   override async receive(receive: Receive<string>): Promise<Received<string>> {
     if (!this.#isPrepared) await this.#prepare();
-    const received = await super.receive(receive, CONFIRMS_START);
+    const received = await super.receive(receive, this.#headers);
+    if (this.#options.watchesRetry && this.#queue.hasDefaultRetry) void this.#refreshRetry();
     for (const delivery of received.deliveries) {
       // A middleware can call the handler more than once.
       let confirmed: Promise<void> | undefined;
@@ -152,8 +180,10 @@ class JobSource extends MessageSource {
           `job ${JSON.stringify(name)} gets only the ${limit} attempts of its queue; raise the queue's maxReceives`,
         );
     }
+    const limits = this.#queue.canDeadLetter && attemptLimits(this.#queue);
+    if (limits) this.#headers['x-laneway-job-attempts'] = limits;
     await putSchedules(this.#queue);
-    await reportStaleSchedules(this.#queue, this.#prunesSchedules);
+    await reportStaleSchedules(this.#queue, this.#options.prunesSchedules);
     const risk = info && deletionRisk(info);
     if (risk) context.warn(`the queue ${JSON.stringify(this.queue)} ${risk}`);
     this.#isPrepared = true;
@@ -165,6 +195,7 @@ class JobSource extends MessageSource {
       const info = await this.#queue.context.transport.request('GET /v1/queues/{id}', { parameter: this.queue });
       this.#queue.canDeadLetter = Boolean(info.redrive);
       this.#queue.limitsInFlight = Boolean(info.limits?.maxInFlight ?? info.limits?.perKey?.maxInFlight);
+      this.#queue.hasDefaultRetry = hasDefaultRetry(info);
       return info;
     } catch (error) {
       // A worker's key may have the permission to receive, and not the one to read settings.

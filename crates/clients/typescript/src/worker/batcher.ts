@@ -20,6 +20,8 @@ export interface BatcherHost<R> {
   readonly ready: ReadonlySet<Batch<R>>;
   readonly decode: (body: string) => unknown;
   claim(): Batch<R> | undefined;
+  /** What to wait for, if anything, before the next call. */
+  pause(): Promise<unknown> | undefined;
   mustStop(batch: Batch<R>): boolean;
   /** Runs the handler within the timeout. */
   call(deliveries: Delivery<R>[], handle: () => unknown): Promise<unknown>;
@@ -39,7 +41,8 @@ interface Item<R> {
 export class Batcher<R> {
   readonly #batching: Batching;
   readonly #host: BatcherHost<R>;
-  #busy = 0;
+  /** The calls that run. */
+  busy = 0;
   #timer: NodeJS.Timeout | undefined;
 
   constructor(batching: Batching, host: BatcherHost<R>) {
@@ -51,7 +54,7 @@ export class Batcher<R> {
   startDue(concurrency: number): void {
     const { size, waitMs } = this.#batching;
     clearTimeout(this.#timer);
-    while (this.#busy < concurrency && this.#host.ready.size > 0) {
+    while (this.busy < concurrency && this.#host.ready.size > 0) {
       let [count, oldest] = [0, Infinity];
       for (const { deliveries, completed, receivedAt } of this.#host.ready) {
         count += deliveries.length - completed;
@@ -73,10 +76,11 @@ export class Batcher<R> {
   }
 
   async #run(whole: Item<R>[]): Promise<void> {
-    this.#busy++;
+    this.busy++;
     const isOpen = ({ batch }: Item<R>): boolean => !batch.ending && !batch.postponed;
     const parts = [whole];
     for (let next = parts.pop(); next; next = parts.pop()) {
+      for (let wait = this.#host.pause(); wait; wait = this.#host.pause()) await wait;
       const part = next.filter((item) => isOpen(item) && !this.#host.mustStop(item.batch));
       const failed = await this.#call(part);
       if (failed && part.length > 1 && !(failed.thrown instanceof Postpone)) {
@@ -94,7 +98,7 @@ export class Batcher<R> {
       }
     }
     for (const batch of new Set(whole.map(({ batch }) => batch))) this.#host.leave(batch);
-    this.#busy--;
+    this.busy--;
     this.#host.wake();
   }
 

@@ -1,21 +1,50 @@
 /** When a call of a handler is over. */
 
-import { LanewayError } from '../errors.js';
+import { LanewayError, invalid } from '../errors.js';
 import type { Delivery } from '../message.js';
 
-/** It does not wait for a handler that ignores its signal, which may never end. */
-export function withTimeout<R>(result: unknown, deliveries: readonly Delivery<R>[], ms: number): Promise<unknown> {
-  let timer: NodeJS.Timeout;
-  const timeout = new Promise((_, reject) => {
-    timer = setTimeout(() => {
-      if (deliveries.some((delivery) => delivery.transaction || delivery.isConfirming)) return;
-      const error = new LanewayError(`the handler timed out after ${ms} ms`, { code: 'handler_timeout' });
-      reject(error);
+/** A handler has this long to react to its timeout before the worker warns of it. */
+const RUNS_ON_MS = 1_000;
+
+export interface Timeout {
+  readonly ms: number;
+  /** Whether the call lasts until a cancelled handler ends, which may be never. */
+  readonly waits?: boolean;
+  readonly warn: (text: string) => void;
+}
+
+export function checkOnTimeout(value: unknown, name = 'onTimeout'): 'retry' | 'wait' | undefined {
+  if (value === undefined || value === 'retry' || value === 'wait') return value;
+  throw invalid(`${name} must be 'retry' or 'wait'`);
+}
+
+export function withTimeout<T>(
+  result: T,
+  deliveries: readonly Delivery<unknown>[],
+  timeout: Timeout,
+): Promise<Awaited<T>> {
+  const { ms, waits, warn } = timeout;
+  return new Promise((resolve, reject) => {
+    let error: Error | undefined;
+    let timer = setTimeout(() => {
+      if (deliveries.some((delivery) => delivery.transaction || delivery.isStarting)) return;
+      error = new LanewayError(`the handler timed out after ${ms} ms`, { code: 'handler_timeout' });
+      if (!waits) reject(error);
       for (const delivery of deliveries) delivery.cancel(error);
+      const { queue, id, job } = deliveries[0] as Delivery<unknown>;
+      const effect = waits
+        ? 'its retry waits for it'
+        : "a retry may run beside it; set onTimeout to 'wait' to prevent that";
+      const text = `queue ${JSON.stringify(queue)}: the handler of ${job?.id ?? id} runs on after its timeout, and ${effect}`;
+      timer = setTimeout(warn, RUNS_ON_MS, text).unref();
     }, ms).unref();
     for (const delivery of deliveries) delivery.timeout = timer;
+    const end = (): void => {
+      clearTimeout(timer);
+      if (error) reject(error);
+    };
+    Promise.resolve(result).finally(end).then(resolve, reject);
   });
-  return Promise.race([timeout, result]).finally(() => clearTimeout(timer));
 }
 
 /** If the handler did not wait for its commit, an ack could overtake it and roll back its sends. */

@@ -2,7 +2,7 @@
 
 import { types } from 'node:util';
 
-import { LanewayError } from '../errors.js';
+import { LanewayError, RetryAfter } from '../errors.js';
 
 /** The broker keeps no more. */
 const CLASS_CHARS_MAX = 256;
@@ -27,7 +27,7 @@ export function withDetails(error: Error, details: ErrorDetails): Error {
 /** Makes `error` stand for what a handler has thrown. */
 export function insteadOf(thrown: unknown, error: Error): Error {
   originals.set(error, originalOf(thrown));
-  return withDetails(error, detailsOf(thrown));
+  return withDetails(error, detailsOf(thrown instanceof RetryAfter && isError(thrown.cause) ? thrown.cause : thrown));
 }
 
 /** What the handler has thrown. Of a child process's error, it is a copy with the name, message and stack. */

@@ -50,6 +50,13 @@ export class Leases<R> {
     this.#held.delete(batch);
   }
 
+  /** Whether a renewal or an outcome is due, or has had no response. */
+  hasDue(now: number): boolean {
+    for (const { isLost, renewals, renewAt, ending, completed, confirmed } of this.#held.keys())
+      if (!isLost && (renewals > 0 || now >= renewAt || ending || completed > confirmed)) return true;
+    return false;
+  }
+
   tick(now: number): void {
     const due = new Map<object, Batch<R>[]>();
     for (const [batch, receive] of this.#held) {
@@ -77,6 +84,7 @@ export class Leases<R> {
       for (const [index, batch] of batches.entries()) {
         if (verdicts[index] === 'lost') {
           batch.renewAt = Infinity;
+          batch.isLost = true;
           if (this.#held.has(batch)) this.#events.lost(batch);
         } else if (verdicts[index] === 'ok') {
           batch.expiresAt = Math.max(batch.expiresAt, now + leaseMs);

@@ -1,16 +1,27 @@
 /** Receives from a standard or FIFO message queue. */
 
+import { setTimeout as sleep } from 'node:timers/promises';
+
 import { type LanewayError, NotFoundError } from '../errors.js';
 import { Delivery } from '../message.js';
 import { remember } from '../remember.js';
 import { isTooLarge, sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
-import type { JobSleep, Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
+import type {
+  JobSleep,
+  Nack,
+  ReleaseRequest,
+  ReceivedMessage,
+  SettleResponse,
+  SettleResult,
+  VisibilityChange,
+} from '../wire.js';
 import { sendWithDetails } from './details.js';
 import { identify } from './identity.js';
 import { LostReceives } from './lost-receives.js';
 import {
   type Batch,
+  type Ending,
   REQUEST_WEIGHT_MAX,
   type Receive,
   type Received,
@@ -20,6 +31,7 @@ import {
   WANT_HINTS,
   mergeVerdicts,
 } from './source.js';
+import { DEFER_MS } from './suspects.js';
 import { TUNING } from './tuning.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
@@ -29,6 +41,10 @@ const REFUSED_DELAY_SECONDS = 60;
 const RESULT_CHARS_PER_WEIGHT = TUNING.resultBytesMax / REQUEST_WEIGHT_MAX;
 /** How long a job's failure waits for a renewal with earlier progress, whose node may hang. */
 const STALE_PROGRESS_WAIT_MS = 5_000;
+/** An item with one of these errors has kept its lease, although the broker may not call them retryable. */
+const TRANSIENT_CODES = ['internal', 'storage_full', 'limit_reached'];
+
+type Release = ReleaseRequest['receipts'][number];
 
 /** The items of one request, and the index of the batch that each belongs to. */
 class Items<T> {
@@ -45,6 +61,10 @@ class Items<T> {
     this.#owners.push(owner);
   }
 
+  judgeAll(verdicts: Verdict[], verdict: Verdict): void {
+    mergeVerdicts(verdicts, this.#owners, () => verdict);
+  }
+
   judge(
     verdicts: Verdict[],
     results: readonly (Omit<SettleResult, 'receipt'> | undefined)[] | null | undefined,
@@ -59,7 +79,7 @@ class Items<T> {
 
 export function verdictOf(result: Omit<SettleResult, 'receipt'> | undefined): Verdict {
   if (result?.ok) return 'ok';
-  return result?.error && !result.error.retryable && result.error.code !== 'internal' ? 'lost' : 'retry';
+  return result?.error && !result.error.retryable && !TRANSIENT_CODES.includes(result.error.code) ? 'lost' : 'retry';
 }
 
 export class MessageSource implements Source<string> {
@@ -132,12 +152,15 @@ export class MessageSource implements Source<string> {
   }
 
   /** The next attempt resumes from the last progress, so a failure is put off while earlier progress can overwrite it. */
-  async settle(settlements: readonly Settlement<string>[]): Promise<Verdict[]> {
+  async settle(settlements: readonly Settlement<string>[], judge: (error: unknown) => Verdict): Promise<Verdict[]> {
     const mustWait = settlements.map(({ batch, to, ending }) => {
       const delivery = batch.deliveries[to];
       return ending && delivery && this.#hasStaleRenewal(delivery);
     });
-    const verdicts = await this.#settleNow(settlements.filter((_, at) => !mustWait[at]));
+    const verdicts = await this.#settleNow(
+      settlements.filter((_, at) => !mustWait[at]),
+      judge,
+    );
     let next = 0;
     return mustWait.map((waits) => (waits ? 'retry' : (verdicts[next++] ?? 'retry')));
   }
@@ -152,7 +175,7 @@ export class MessageSource implements Source<string> {
   }
 
   /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
-  async #settleNow(settlements: readonly Settlement<string>[]): Promise<Verdict[]> {
+  async #settleNow(settlements: readonly Settlement<string>[], judge: (error: unknown) => Verdict): Promise<Verdict[]> {
     await this.#saveProgress(settlements);
     const { ack, release, sleep, fail, deadLetter } = encode(settlements);
     const verdicts = settlements.map((): Verdict => 'ok');
@@ -162,11 +185,10 @@ export class MessageSource implements Source<string> {
       request: (body: { receipts: T[] }) => Promise<SettleResponse>,
     ): Promise<void> => {
       if (items.receipts.length === 0) return;
-      const results = await sendSplitting(
-        items.receipts,
-        async (part) => (await request({ receipts: [...part] })).results,
+      await sendSplitting(items.receipts, async (part) => (await request({ receipts: [...part] })).results).then(
+        (results) => items.judge(verdicts, results),
+        (error) => items.judgeAll(verdicts, judge(error)),
       );
-      items.judge(verdicts, results);
     };
     const sendFailures = (items: Items<Nack>, route: `POST /v1/queues/{id}/${'nack' | 'dead-letter'}`): Promise<void> =>
       send(items, (body) =>
@@ -176,12 +198,12 @@ export class MessageSource implements Source<string> {
       );
     await Promise.all([
       send(ack, ({ receipts }) => this.#ack(receipts)),
-      send(release, (body) => transport.request('POST /v1/queues/{id}/release', { parameter, body })),
+      send(release, ({ receipts }) => this.#release(receipts)),
       send(sleep, ({ receipts }) => this.#sleep(receipts)),
       sendFailures(fail, 'POST /v1/queues/{id}/nack'),
       sendFailures(deadLetter, 'POST /v1/queues/{id}/dead-letter'),
     ]);
-    await this.#reportLastFailures(settlements);
+    await this.#reportLastFailures(settlements.filter((_, at) => verdicts[at] !== 'retry'));
     return verdicts;
   }
 
@@ -236,6 +258,21 @@ export class MessageSource implements Source<string> {
     }
   }
 
+  /** A suspect can come from a newer cluster than this queue's, which refuses a delay. The wait prevents a tight loop. */
+  async #release(receipts: Release[]): Promise<SettleResponse> {
+    try {
+      return await this.#transport.request('POST /v1/queues/{id}/release', {
+        parameter: this.queue,
+        body: { receipts },
+      });
+    } catch (error) {
+      const { status } = error as LanewayError;
+      if ((status !== 400 && status !== 409) || receipts.every((item) => typeof item === 'string')) throw error;
+      await sleep(DEFER_MS);
+      return this.#release(receipts.map((item) => (typeof item === 'string' ? item : item.receipt)));
+    }
+  }
+
   async #sleep(receipts: JobSleep[]): Promise<SettleResponse> {
     const request = { parameter: this.queue, body: { receipts } };
     const response = await this.#transport.request('POST /v1/queues/{id}/sleep', request).catch((error: unknown) => {
@@ -278,10 +315,19 @@ export class MessageSource implements Source<string> {
       const queueLimit = await this.#attemptLimit();
       const limit = delivery.job?.maxAttempts ?? queueLimit;
       const isDead = ending.action === 'deadLetter' && queueLimit !== Infinity;
-      if (isDead || delivery.attempt >= (limit ?? Infinity)) delivery.onDeadLetter?.(true);
+      const isLast = delivery.attempt >= (limit ?? Infinity);
+      if (isLast && (await this.#gotAttemptBack(delivery, ending))) continue;
+      if (isDead || isLast) delivery.onDeadLetter?.(true);
       // Reporting each failure of a job is better than missing its last.
       else if (limit === undefined && delivery.attributes.job !== undefined) delivery.onDeadLetter?.(false);
     }
+  }
+
+  /** Since 0.8, the broker gives an unknown job a few more deliveries. */
+  async #gotAttemptBack({ job }: Delivery<string>, ending: Ending): Promise<boolean> {
+    if (!job || ending.action !== 'fail' || !ending.error.startsWith('unknown job "')) return false;
+    const status = await this.#transport.request('GET /v1/jobs/{id}', { parameter: job.id }).catch(() => undefined);
+    return status !== undefined && status.state !== 'failed';
   }
 
   /** Returns JSON text, because parsing the progress would round its large integers. */
@@ -331,7 +377,7 @@ export class MessageSource implements Source<string> {
 
 function encode(settlements: readonly Settlement<string>[]): {
   ack: Items<Delivery<string>>;
-  release: Items<string>;
+  release: Items<Release>;
   sleep: Items<JobSleep>;
   fail: Items<Nack>;
   deadLetter: Items<Nack>;
@@ -340,7 +386,7 @@ function encode(settlements: readonly Settlement<string>[]): {
     ack: new Items<Delivery<string>>((delivery, verdict) => {
       if (verdict !== 'retry') delivery.onAck?.(verdict === 'ok');
     }),
-    release: new Items<string>(),
+    release: new Items<Release>(),
     sleep: new Items<JobSleep>(),
     fail: new Items<Nack>(),
     deadLetter: new Items<Nack>(),
@@ -354,7 +400,7 @@ function encode(settlements: readonly Settlement<string>[]): {
     if (receipt === undefined) continue;
     switch (ending.action) {
       case 'release':
-        items.release.add(owner, receipt);
+        items.release.add(owner, ending.deferMs ? { receipt, delay: Math.ceil(ending.deferMs / 1000) } : receipt);
         break;
       case 'sleep':
         items.sleep.add(owner, { receipt, delay: Math.ceil(ending.delayMs / 1000) });

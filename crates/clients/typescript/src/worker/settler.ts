@@ -6,6 +6,9 @@ import { backoffMs } from '../transport.js';
 import type { Load } from './planner.js';
 import { type Batch, REQUEST_WEIGHT_MAX, type Settlement, type Source, type Verdict } from './source.js';
 
+/** Other outcomes wait no longer for a request, whose node or partition may hang. */
+const LATE_MS = 1_000;
+
 export interface SettlerEvents<R> {
   /** The broker needs to hear no more about the batch. */
   settled(batch: Batch<R>): void;
@@ -91,15 +94,21 @@ export class Settler<R> {
     return settlements;
   }
 
-  /** Returns whether nothing needs a retry. */
-  async #send(settlements: Settlement<R>[]): Promise<boolean> {
-    let verdicts: Verdict[];
-    try {
-      verdicts = await this.#source.settle(settlements);
-    } catch (error) {
-      const verdict = this.#events.failed(error) ? 'retry' : 'lost';
-      verdicts = settlements.map(() => verdict);
-    }
+  /** Returns whether nothing needs a retry. A late request goes on in the background. */
+  #send(settlements: Settlement<R>[]): Promise<boolean> {
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, LATE_MS, false).unref();
+      void this.#attempt(settlements)
+        .then(resolve)
+        .finally(() => clearTimeout(timer));
+    });
+  }
+
+  async #attempt(settlements: Settlement<R>[]): Promise<boolean> {
+    const judge = (error: unknown): Verdict => (this.#events.failed(error) ? 'retry' : 'lost');
+    const verdicts = await this.#source
+      .settle(settlements, judge)
+      .catch((error) => Array<Verdict>(settlements.length).fill(judge(error)));
     this.apply(settlements, verdicts);
     return !verdicts.includes('retry');
   }

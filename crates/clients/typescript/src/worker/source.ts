@@ -8,7 +8,8 @@ export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 
 /** What happens to the first message of a batch that was not completed. Those after it are released. */
 export type Ending =
-  | { readonly action: 'release'; readonly delayMs?: number }
+  // The worker waits for `delayMs` before the release, and the broker for `deferMs` after it.
+  | { readonly action: 'release'; readonly delayMs?: number; readonly deferMs?: number }
   | { readonly action: 'sleep'; readonly delayMs: number }
   | { readonly action: 'fail'; readonly error: string; readonly details?: ErrorDetails; readonly delayMs?: number }
   | { readonly action: 'deadLetter'; readonly error: string; readonly details: ErrorDetails };
@@ -27,8 +28,12 @@ export class Batch<R> {
   postponed: { readonly ending: Ending; readonly until: number } | undefined;
   /** Whether a settlement is in flight or waits for a retry. */
   settling = false;
-  /** Whether the worker must not start another message of this batch. */
-  cancelled = false;
+  /** Why the worker must not start another message of this batch. */
+  cancelled: 'lease_lost' | 'shutdown' | undefined;
+  /** Whether the broker has said that the lease has ended. */
+  isLost = false;
+  /** When the handler of the current message was called. */
+  startedAt = 0;
   expiresAt = 0;
   renewAt = 0;
   /** Renewals sent since the last successful one. */
@@ -96,7 +101,8 @@ export interface Source<R> {
   /** The share of a request that settling `batch` takes, out of `REQUEST_WEIGHT_MAX`. */
   weight(batch: Batch<R>): number;
   receive(receive: Receive<R>): Promise<Received<R>>;
-  settle(settlements: readonly Settlement<R>[]): Promise<Verdict[]>;
+  /** If it makes several requests, `judge` gives the verdict for one that fails. */
+  settle(settlements: readonly Settlement<R>[], judge: (error: unknown) => Verdict): Promise<Verdict[]>;
   /** The batches must come from one receive. */
   renew(batches: readonly Batch<R>[], node: number): Promise<Verdict[]>;
 }

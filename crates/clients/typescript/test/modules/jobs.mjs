@@ -11,6 +11,10 @@ if (existsSync(`${process.env.BROKEN_IF}-hangs`)) await new Promise(() => {});
 
 const queue = new Client().messageQueue(process.env.QUEUE);
 
+async function appears(file) {
+  while (!existsSync(file)) await sleep(10);
+}
+
 queue.job('pid', () => process.pid);
 queue.job('once', () => console.error('once has run'), { maxAttempts: 1 });
 queue.job('reject', ({ text }) => Promise.reject(new DeadLetter(text)));
@@ -23,7 +27,7 @@ queue.job('resume', (_, job) => {
 });
 queue.job('wait', async ({ file }, job) => {
   job.progress(process.pid);
-  while (!existsSync(file)) await sleep(10);
+  await appears(file);
   return job.attempt;
 });
 queue.job('program', (_, job) => {
@@ -41,3 +45,11 @@ function block({ ms }, job) {
 }
 queue.job('block', block);
 queue.job('overrun', block, { timeoutMs: 1_000, maxAttempts: 1 });
+
+queue.job('forget', ({ file }) => void (file ? appears(file) : Promise.resolve()).then(() => null.field), {
+  maxAttempts: 1,
+});
+queue.job('busy', (_, job) => {
+  if (job.attempt === 1) throw new RetryAfter(0, 'busy', { cause: new RangeError('429') });
+  throw new DeadLetter('enough');
+});

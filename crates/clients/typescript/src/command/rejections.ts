@@ -1,0 +1,42 @@
+/** Keeps a job's unhandled rejection from ending the process, and with it the other jobs. */
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+
+import { textOf } from '../errors.js';
+import type { Executor } from '../job/worker.js';
+import { log } from './log.js';
+
+const owners = new AsyncLocalStorage<(error: Error) => void>();
+
+/** Node.js calls the monitor only if neither the application nor a flag has dealt with the rejection. */
+export function watchRejections(): void {
+  process.on('uncaughtExceptionMonitor', (error, origin) => {
+    const owner = owners.getStore();
+    if (owner && origin === 'unhandledRejection' && process.listenerCount('uncaughtException') === 0)
+      process.once('uncaughtException', () => owner(error));
+  });
+}
+
+export function owningRejections(execute: Executor): Executor {
+  return (job, delivery, timeoutMs) =>
+    new Promise((resolve, reject) => {
+      let isRunning = true;
+      const owner = (error: Error): void => {
+        const { queue, attributes, job: { id } = delivery } = delivery;
+        log('WARNING', 'unhandled-rejection', { queue, job: attributes.job, id, error: textOf(error) });
+        reject(error);
+        if (isRunning) delivery.cancel(error);
+      };
+      const run = async (): ReturnType<Executor> => {
+        try {
+          return await execute(job, delivery, timeoutMs);
+        } finally {
+          // Node.js reports a rejection only after the microtasks in which the handler may have returned.
+          await nextTurn();
+          isRunning = false;
+        }
+      };
+      owners.run(owner, run).then(resolve, reject);
+    });
+}

@@ -1,0 +1,109 @@
+/** Turns the end of a handler into its message's outcome, and reports that to the observer and the logger. */
+
+import { inspect } from 'node:util';
+
+import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
+import type { Delivery } from '../message.js';
+import type { WorkerSettings } from '../worker.js';
+import { detailsOf, originalOf } from './details.js';
+import type { Batch, Ending } from './source.js';
+
+const RETRY_DELAY_MS_MAX = 60_000;
+const ERROR_CHARS_MAX = 1_024;
+const NO_SLEEP = 'cannot sleep: only a job of a standard queue can';
+export const RELEASE: Ending = { action: 'release' };
+
+/**
+ * Hears how each call of the handler ended, instead of the worker's warnings about that. A handler that returned has
+ * `succeeded` once the broker accepts its ack, and is `unconfirmed` if the worker gives up on getting a response.
+ */
+export type Observer = (
+  delivery: Delivery<unknown>,
+  outcome: Ending | 'succeeded' | 'cancelled' | 'unconfirmed',
+  ms: number,
+) => void;
+
+export class Outcomes<R> {
+  /** Whether the queue has no backoff of its own. */
+  needsBackoff = false;
+  readonly #settings: WorkerSettings;
+  readonly #warn: (text: string) => void;
+  /** For the observer: the handlers that have returned and wait for their ack, with their times. */
+  readonly #unacked = new Map<Delivery<R>, number>();
+
+  constructor(settings: WorkerSettings, warn: (text: string) => void) {
+    this.#settings = settings;
+    this.#warn = warn;
+  }
+
+  /** No response to these acks will come. */
+  giveUp(deliveries: Iterable<Delivery<R>> = this.#unacked.keys()): void {
+    if (this.#unacked.size > 0) for (const delivery of deliveries) this.#observeAck(delivery, 'unconfirmed');
+  }
+
+  observe(batch: Batch<R>, delivery: Delivery<R>, ending: Ending | undefined, ms: number): void {
+    const { observe } = this.#settings;
+    if (!observe) return;
+    if (ending) return observe(delivery, batch.cancelled && ending.action === 'release' ? 'cancelled' : ending, ms);
+    // The job may have been cancelled, or lost its lease, since the last renewal.
+    this.#unacked.set(delivery, ms);
+    delivery.onAck = (isAccepted) => this.#observeAck(delivery, isAccepted ? 'succeeded' : 'cancelled');
+  }
+
+  #observeAck(delivery: Delivery<R>, outcome: 'succeeded' | 'cancelled' | 'unconfirmed'): void {
+    const ms = this.#unacked.get(delivery);
+    if (ms === undefined) return;
+    this.#unacked.delete(delivery);
+    this.#settings.observe?.(delivery, outcome, ms);
+  }
+
+  endingOf(batch: Batch<R>, delivery: Delivery<R>, thrown: unknown): Ending | undefined {
+    const mayHaveRun = delivery.hasStarted || !(delivery.confirmStart ?? delivery.isStarting);
+    // A release would let the job start again.
+    const isInterrupted = batch.cancelled && delivery.startsOnce && mayHaveRun && !batch.isLost;
+    if (isInterrupted && !(thrown instanceof Postpone || thrown instanceof Sleep))
+      thrown = new DeadLetter(batch.cancelled === 'shutdown' ? 'interrupted by shutdown' : 'the worker lost its lease');
+    const error = thrown instanceof Sleep ? NO_SLEEP : textOf(thrown).slice(0, ERROR_CHARS_MAX);
+    if (delivery.transaction !== 'committed') {
+      if (thrown instanceof Sleep && delivery.job && !batch.isLost) return { action: 'sleep', delayMs: thrown.delayMs };
+      if (batch.cancelled && !(isInterrupted && thrown instanceof DeadLetter)) return RELEASE;
+      if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
+      if (this.#settings.log.takesErrors)
+        delivery.onDeadLetter = (isCertain) =>
+          delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, thrown, isCertain));
+      if (thrown instanceof RetryAfter)
+        return { action: 'fail', error, details: detailsOf(thrown.cause), delayMs: thrown.delayMs };
+      if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
+    }
+    if (!this.#settings.observe) this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
+    return delivery.transaction === 'committed'
+      ? undefined
+      : { action: 'fail', error, details: detailsOf(thrown), delayMs: this.#retryDelayMs(delivery) };
+  }
+
+  #logLastFailure(delivery: Delivery<R>, thrown: unknown, isCertain: boolean): void {
+    // A settlement can be sent twice.
+    delivery.onDeadLetter = undefined;
+    const { id, job, queue, attempt, attributes } = delivery;
+    const what = attributes.job === undefined ? 'a message' : `the job ${JSON.stringify(attributes.job)}`;
+    const how = isCertain ? 'failed for the last time' : 'failed, perhaps for the last time';
+    const cause = detailsOf(thrown).stack ?? textOf(thrown).slice(0, ERROR_CHARS_MAX);
+    this.#settings.log.error(
+      `${what} of ${JSON.stringify(queue)} ${how} (id ${job?.id ?? id}, attempt ${attempt}): ${cause}`,
+      originalOf(thrown),
+    );
+  }
+
+  /** Returns nothing if the broker applies a backoff, of the job or of the queue. */
+  #retryDelayMs({ attempt, job, retryDelayMs }: Delivery<R>): number | undefined {
+    if (job?.hasBackoff) return undefined;
+    if (retryDelayMs !== undefined) return retryDelayMs;
+    const first = this.#settings.retryDelayMs;
+    return this.needsBackoff && first > 0 ? workerBackoffMs(first, attempt) : undefined;
+  }
+}
+
+export function workerBackoffMs(firstMs: number, attempt: number): number {
+  const doubled = firstMs && Math.min(firstMs * 2 ** (attempt - 1), RETRY_DELAY_MS_MAX);
+  return Math.max(firstMs, doubled) * (0.5 + Math.random() / 2);
+}

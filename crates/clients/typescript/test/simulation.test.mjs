@@ -1,0 +1,181 @@
+// Checks the worker's rules on a virtual clock. LANEWAY_TEST_SEED runs one seed, and LANEWAY_TEST_SEEDS that many.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+
+import { EVENTS, HANDLERS, World, seededRandom } from './simulation/world.mjs';
+
+const { LANEWAY_TEST_SEED, LANEWAY_TEST_SEEDS = 30 } = process.env;
+
+const many = (length, job) => Array(length).fill(job);
+const simulate = (plan) => new World(plan).run();
+const states = ({ broker }) => broker.jobs.map(({ state }) => state);
+const verbs = ({ broker }) => [...broker.leases.values()].map(({ verb }) => verb);
+const peak = (runs) => Math.max(...runs.map(({ beside }) => beside + 1));
+const kill = (world) => world.crash();
+
+/** Each seed uses only some handlers and faults, because all together would hide each other. */
+function draw(seed) {
+  const random = seededRandom(seed);
+  const pick = (values) => values[Math.floor(random() * values.length)];
+  const some = (values) => values.filter(() => random() < 0.3);
+  const size = pick([undefined, undefined, undefined, 4]);
+  const kinds = Object.keys(HANDLERS).filter((does) => !size || !['sleep', 'crash', 'unknown'].includes(does));
+  const handlers = [
+    ...some(kinds).filter((does) => does !== 'crash'),
+    pick(['wait', 'block', 'awaitAndBlock', 'hang']),
+  ];
+  const job = (does) => ({
+    does,
+    ms: pick([20, 3_000, 9_000]),
+    readyAt: pick([0, 0, Math.floor(random() * 90_000)]),
+    key: pick([undefined, undefined, 'group', 'unique']),
+    maxAttempts: size ? undefined : pick([undefined, undefined, 1, 10]),
+    declared: size
+      ? {}
+      : pick([{}, {}, { maxAttempts: 1 }, { timeoutMs: 5_000 }, { timeoutMs: 5_000, onTimeout: 'wait' }]),
+  });
+  const jobs = Array.from({ length: 24 }, () => job(pick(handlers)));
+  if (!size && random() < 0.3) jobs.unshift({ does: 'crash', maxAttempts: 5 });
+  const faults = some([429, 503, 507, 413, 'lost', 'late']);
+  return {
+    seed,
+    jobs,
+    isEmbedded: random() < 0.3,
+    workers: pick([1, 1, 2]),
+    options: { concurrency: pick([2, 8, 8]), prefetch: pick([undefined, undefined, 4]), ...(size && { size }) },
+    events: some(Object.values(EVENTS)).map((event) => [Math.floor(random() * 30_000), event]),
+    fault: () => random() < 0.15 && pick(faults),
+  };
+}
+
+for (const seed of LANEWAY_TEST_SEED ? [LANEWAY_TEST_SEED] : Array(Number(LANEWAY_TEST_SEEDS)).keys())
+  test(`the rules hold with LANEWAY_TEST_SEED=${seed}`, () => simulate(draw(seed)));
+
+test('a seed repeats its run', async () => {
+  const trace = async () => (await simulate(draw(1))).runs.map(({ lease, at }) => [lease.receipt, at]);
+  assert.deepEqual(await trace(), await trace());
+});
+
+for (const workers of [1, 3]) {
+  test(`jobs that block at once keep their only attempt, in ${workers} workers of a process`, async () => {
+    const world = await simulate({ jobs: many(40, { does: 'block', ms: 5_000, maxAttempts: 1 }), workers });
+    assert.deepEqual(states(world), many(40, 'succeeded'));
+  });
+}
+
+test('of the jobs that block after an await, only the first round repeats, also across an idle time', async () => {
+  const jobs = [0, 400_000].flatMap((readyAt) => many(20, { does: 'awaitAndBlock', ms: 6_000, readyAt }));
+  const world = await simulate({ jobs });
+  assert.deepEqual(states(world), many(40, 'succeeded'));
+  assert(world.runs.length <= 48, `${world.runs.length} runs`);
+});
+
+for (const ms of [5_000, 15_000]) {
+  test(`1,000 handlers wait at once after a stall of ${ms} ms`, async () => {
+    const jobs = [{ does: 'block', ms }, ...many(1_000, { does: 'wait', ms: 20_000, readyAt: ms })];
+    assert.equal(peak((await simulate({ jobs, options: { concurrency: 1_000 } })).runs), 1_000);
+  });
+}
+
+test('only the job that kills its process becomes a dead letter', async () => {
+  const world = await simulate({ jobs: [{ does: 'crash' }, ...many(7, { does: 'wait', ms: 3_000 })], workers: 2 });
+  assert.deepEqual(states(world), ['failed', ...many(7, 'succeeded')]);
+});
+
+test('all handlers run after one kill, and other jobs run beside a suspect', async () => {
+  const job = { does: 'wait', ms: 3_000 };
+  assert.equal(peak((await simulate({ jobs: many(8, job), events: [[1_000, kill]] })).runs.slice(8)), 8);
+  assert.equal(peak((await simulate({ jobs: [{ ...job, expiries: 2 }, ...many(7, job)] })).runs), 8);
+});
+
+test('a suspect that is postponed, or waits for a long job, lets last attempts run', async () => {
+  const long = { does: 'wait', ms: 90_000, maxAttempts: 1 };
+  const suspect = { does: 'postpone', ms: 90_000, expiries: 2, readyAt: 1_000 };
+  for (const others of [[suspect], [suspect, long]]) {
+    const { runs } = await simulate({ jobs: [{ does: 'return', maxAttempts: 1, readyAt: 2_000 }, ...others] });
+    assert(runs.find(({ lease }) => lease.job.id === '0').at < 35_000);
+  }
+});
+
+test('a cluster that refuses a delay gets a plain release', async () => {
+  const jobs = [
+    { does: 'wait', ms: 2_500, expiries: 2 },
+    { does: 'return', maxAttempts: 1, readyAt: 1_000 },
+  ];
+  const world = await simulate({ jobs, fault: ({ json }) => json.receipts?.[0].delay && 400 });
+  assert.deepEqual(verbs(world), ['ack', 'release', 'release', 'ack']);
+});
+
+test('a job with two attempts survives two deploys, which take less than 30 s', async () => {
+  const events = [5_000, 60_000].map((at) => [at, EVENTS.stop]);
+  const world = await simulate({ jobs: [{ does: 'wait', ms: 100_000, maxAttempts: 2 }], events });
+  assert.deepEqual(verbs(world), ['release', 'release', 'ack']);
+  assert(Math.max(...world.stopsMs) < 29_000);
+});
+
+test('a stop starts no only attempt twice, and an embedded worker releases no job that runs on', async () => {
+  const events = [[1_000, EVENTS.stop]];
+  assert.equal((await simulate({ jobs: [{ does: 'hang', maxAttempts: 1 }], events })).runs.length, 1);
+  assert.deepEqual(verbs(await simulate({ jobs: [{ does: 'hang' }], events, isEmbedded: true })), ['expiry', 'ack']);
+});
+
+test('a call that hangs is retried at once', async () => {
+  const world = await simulate({ jobs: [{ does: 'hang' }], options: { timeoutMs: 2_000, concurrency: 1 } });
+  assert.deepEqual([verbs(world), peak(world.runs)], [['nack', 'ack'], 2]);
+});
+
+for (const [where, declared, options, copies] of [
+  ['by default', {}, {}, 5],
+  ["with the job's onTimeout", { onTimeout: 'wait' }, {}, 1],
+  ["with the worker's onTimeout", {}, { onTimeout: 'wait' }, 1],
+  ["with a batch worker's onTimeout", {}, { onTimeout: 'wait', size: 1 }, 1],
+]) {
+  test(`${where}, a handler that ignores its timeout is logged, and has ${copies} copies`, async () => {
+    const jobs = [{ does: 'wait', ms: 30_000, key: 'unique', maxAttempts: 5, declared }];
+    const { runs, log } = await simulate({ jobs, options: { timeoutMs: 2_000, ...options } });
+    assert.deepEqual([runs.length, peak(runs)], [5, copies]);
+    assert.match(log.join(), /runs on after its timeout/);
+  });
+}
+
+test('an only attempt without a key outlasts an outage', async () => {
+  const world = await simulate({ jobs: [{ does: 'hang', maxAttempts: 1 }], events: [[1_000, EVENTS.outage]] });
+  assert.deepEqual(verbs(world), ['ack']);
+});
+
+for (const event of ['outage', 'cutOff']) {
+  test(`${event}: an only attempt with a key is cancelled, and does not start again`, async () => {
+    const jobs = ['unique', 'group'].map((key) => ({ does: 'wait', ms: 35_000, maxAttempts: 1, key }));
+    const { runs } = await simulate({ jobs, events: [[1_000, EVENTS[event]]] });
+    assert.deepEqual(
+      runs.map(({ signal }) => signal.reason?.code),
+      many(2, 'lease_lost'),
+    );
+  });
+}
+
+for (const event of ['outage', 'lowDisk']) {
+  test(`${event}: a job sleeps`, async () => {
+    const jobs = [2_000, 35_000].map((ms) => ({ does: 'sleep', ms }));
+    const world = await simulate({ jobs, events: [[1_000, EVENTS[event]]] });
+    assert.deepEqual(verbs(world), ['sleep', 'sleep', 'ack', 'ack']);
+  });
+}
+
+test('a refused nack does not end the retries of a sleep', async () => {
+  const jobs = [
+    { does: 'wait', ms: 500 },
+    { does: 'sleep', ms: 100 },
+    { does: 'hang', declared: { timeoutMs: 100 } },
+  ];
+  let sleeps = 0;
+  const fault = ({ verb }) => (verb === 'nack' ? 400 : verb === 'sleep' && sleeps++ === 0 && 503);
+  const world = await simulate({ jobs, fault, events: [[50, (world) => world.excuse('refused')]] });
+  assert.equal(verbs(world)[1], 'sleep');
+});
+
+test('a job whose only attempt the worker declares runs although its delivery was lost', async () => {
+  const jobs = [{ does: 'return', declared: { maxAttempts: 1 } }];
+  const world = await simulate({ jobs, fault: ({ verb }) => verb === 'receive' && 'late', events: [[1_000, kill]] });
+  assert.deepEqual(verbs(world), ['expiry', 'ack']);
+});
