@@ -11,7 +11,7 @@ from itertools import product
 
 import psycopg
 import pytest
-from conftest import WAIT, Proxy, free_port, wait_until
+from conftest import WAIT, Proxy, forward, free_port, wait_until
 from postgres import postgres
 from test_attempts import abandon
 from test_manual import ROOT, Reader
@@ -226,6 +226,8 @@ def project(tmp_path_factory):
         reader.start("exec python manage.py laneway_work --queue default --concurrency 1")
         assert worker.wait(WAIT) == 0
         wait_until(project.listens)
+        # A plain send does not create its queue.
+        wait_until(lambda: forward(url, "GET", "/v1/queues/default")[0] == 200)
         yield project
 
 
@@ -254,7 +256,7 @@ def test_sentry_gets_the_last_failure_once_with_its_stack(project):
 
 def send(project, queue, name, arguments, **attributes):
     sent = project.client.message_queue(queue).send(
-        arguments, attributes={"job": name, **attributes}, keep=600, max_attempts=1
+        arguments, attributes={"job": name, **attributes}, keep=600, max_attempts=1, backoff=0
     )
     return project.client.job(sent.job_id)
 
@@ -300,6 +302,19 @@ def test_a_name_that_is_no_task_imports_nothing(project, name):
     handle = send(project, "default", name, {"args": [], "kwargs": {}}, backend="once")
     assert error_of(handle) == f'unknown job "{name}"'
     assert not (project.reader.folder / "imported").exists()
+
+
+def test_an_unknown_task_keeps_its_only_attempt(project):
+    attributes, queue = (
+        {"job": "shop.next_release.main", "backend": "once"},
+        project.client.message_queue("default"),
+    )
+    sent = queue.send(
+        {"args": [], "kwargs": {}}, attributes=attributes, keep=600, max_attempts=1, backoff=600
+    )
+    handle = project.client.job(sent.job_id)
+    wait_until(lambda: handle.status().get("error"))
+    assert (handle.status()["state"], handle.status()["attempts"]) == ("waiting", 0)
 
 
 def test_inline_jobs_share_the_transaction_of_a_test_case(project):
