@@ -1,0 +1,228 @@
+"""Each worker command, with its defaults, takes unruly jobs through two deploys and an outage.
+
+A job waits while the file that it names exists. So each event meets running jobs on a machine of any speed.
+`pytest -rP` shows the counts, and the test's temporary folder has the logs.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+from conftest import forward, free_port
+
+import laneway
+
+TESTS = Path(__file__).parent
+COMMANDS = {
+    "python": [sys.executable, "-m", "laneway", "work", "unruly_jobs"],
+    "typescript": ["node", TESTS / "../../typescript/dist/bin.js", TESTS / "unruly_jobs.cjs"],
+}
+WAIT = 600
+OUTAGE_SECONDS = 40  # The default lease is 30 s.
+CRASHING = range(3)
+MIX = (["plain"] * 9 + ["sleep"]) * 39 + ["block"]
+
+
+def wait_until(condition):
+    """Polls less often than conftest's, because these waits take minutes."""
+    deadline = time.monotonic() + WAIT
+    while not (value := condition()):
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.5)
+    return value
+
+
+def spawn(command, name):
+    with open(f"{name}.log", "a") as log:
+        return subprocess.Popen(command, stdout=log, stderr=log)
+
+
+def events(name, numbers):
+    lines = Path("events").read_text().rpartition("\n")[0].splitlines()
+    return [each for each in map(json.loads, lines) if each["event"] == name and each["n"] in numbers]
+
+
+@contextmanager
+def holding(name=None):
+    name = name or uuid.uuid4().hex
+    Path(name).touch()
+    yield name
+    Path(name).unlink()
+
+
+@contextmanager
+def between_crashes():
+    """Delays crashes, which would hide the effect of the block's event, and then waits for the next one."""
+    with holding("crash"):
+        yield
+        before = len(events("resume", CRASHING))
+    wait_until(lambda: len(events("resume", CRASHING)) > before)
+
+
+class Node:
+    def __init__(self, stack, number, peers):
+        address = f"127.0.0.1:{free_port()}"
+        self.url, self._name = f"http://{address}", f"node-{number}"
+        self._flags = f"--node {number} --nodes {peers} --listen {address} --data-dir {self._name}".split()
+        self.start()
+        stack.callback(self.kill)
+
+    def start(self):
+        self._process = spawn([os.environ["LANEWAY_BINARY"], "serve", *self._flags], self._name)
+
+    def kill(self):
+        self._process.kill()
+        self._process.wait()
+
+    def is_ready(self):
+        assert self._process.poll() is None
+        with suppress(OSError):
+            return forward(self.url, "GET", "/readyz")[0] == 200
+
+
+class Supervisor:
+    """Restarts the newest worker whenever it ends."""
+
+    def __init__(self, stack, command):
+        self._command, self._lock, self._stopped = command, threading.Lock(), threading.Event()
+        self.processes = [spawn(command, "worker")]
+        self._thread = threading.Thread(target=self._watch)
+        self._thread.start()
+        stack.callback(self._close)
+
+    def _watch(self):
+        while not self._stopped.wait(0.5):
+            with self._lock:
+                if self.processes[-1].poll() is not None:
+                    self.processes.append(spawn(self._command, "worker"))
+
+    def deploy(self):
+        with self._lock:
+            old = self.processes[-1]
+            old.terminate()
+            self.processes.append(spawn(self._command, "worker"))
+        return old
+
+    def _close(self):
+        self._stopped.set()
+        self._thread.join()
+        for process in self.processes:
+            process.kill()
+            process.wait()
+
+
+class Jobs:
+    """A job's number is its index in `handles`."""
+
+    def __init__(self, queue):
+        self.handles, self._declared = [], {}
+        for name in ("plain", "block", "sleep", "crash"):
+            # Each crash takes a lease, so ten attempts would take too long.
+            options = {"max_attempts": 4} if name == "crash" else {}
+            self._declared[name] = queue.declare(name, **options)(lambda n, hold: None)
+
+    def send(self, names, hold=""):
+        numbers = range(len(self.handles), len(self.handles) + len(names))
+        with ThreadPoolExecutor(16) as pool:
+            self.handles += pool.map(lambda name, n: self._declared[name].send(n, hold), names, numbers)
+        return numbers
+
+    def start(self, names, hold):
+        numbers = self.send(names, hold)
+        wait_until(lambda: len(events("start", numbers)) >= len(names))
+        return numbers
+
+    def check_no_repeat(self, numbers):
+        for n in numbers:
+            self.handles[n].result(WAIT)
+            assert [each["sleeps"] for each in events("start", [n])] in ([0], [0, 1])
+
+
+def deploy(jobs, supervisor):
+    """Two jobs end within the shutdown timeout, and one outlasts it."""
+    with holding() as long_hold:
+        with holding() as short_hold:
+            long, short = jobs.start(["plain"], long_hold), jobs.start(["plain", "sleep"], short_hold)
+            jobs.send(MIX, short_hold)
+            old = supervisor.deploy()
+        assert old.wait(WAIT) == 0
+        assert {each["n"] for each in events("resume", short) if each["pid"] == old.pid} == set(short)
+        jobs.check_no_repeat(short)
+        wait_until(lambda: len(events("start", long)) > 1)
+        first, second = events("start", long)
+        assert first["pid"] == old.pid != second["pid"]
+        assert first["attempt"] == second["attempt"]
+
+
+def outage(jobs, nodes):
+    """Two jobs end while there is no quorum, and one runs throughout."""
+    with holding() as long_hold:
+        with holding() as short_hold:
+            long, short = jobs.start(["plain"], long_hold), jobs.start(["plain", "sleep"], short_hold)
+            backlog = jobs.send(MIX, short_hold)
+            for node in nodes[1:]:
+                node.kill()
+        wait_until(lambda: len(events("resume", short)) == len(short))
+        time.sleep(OUTAGE_SECONDS)
+        assert not nodes[0].is_ready()
+        assert not events("resume", long)
+        assert len(events("start", backlog)) < len(backlog)
+        for node in nodes[1:]:
+            node.start()
+        wait_until(lambda: all(node.is_ready() for node in nodes))
+        jobs.check_no_repeat(short)
+
+
+@pytest.mark.parametrize("language", COMMANDS)
+def test_only_the_crashing_jobs_become_dead_letters(language, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("events").touch()
+    Path("unruly_jobs.py").symlink_to(TESTS / "unruly_jobs.py")
+    with ExitStack() as stack:
+        peers = ",".join(f"{number}=127.0.0.1:{free_port()}" for number in (1, 2, 3))
+        nodes = [Node(stack, number, peers) for number in (1, 2, 3)]
+        wait_until(lambda: all(node.is_ready() for node in nodes))
+        monkeypatch.setenv("LANEWAY_URL", nodes[0].url)
+        queue = stack.enter_context(laneway.Client()).message_queue("jobs")
+        jobs, supervisor = Jobs(queue), Supervisor(stack, COMMANDS[language])
+        began = time.monotonic()
+
+        with between_crashes(), holding() as hold:
+            jobs.start(["crash"] * len(CRASHING), "crash")
+            jobs.send(MIX, hold)
+        with between_crashes():
+            deploy(jobs, supervisor)
+        with between_crashes():
+            outage(jobs, nodes)
+        with holding("crash"):
+            deploy(jobs, supervisor)
+        # Together, these block the event loop for longer than a lease.
+        jobs.send(["block"] * 8)
+        jobs.send(["plain"] * (2000 - len(jobs.handles)))
+
+        good = [n for n in range(2000) if n not in CRASHING]
+        assert [jobs.handles[n].result(WAIT) for n in good] == [2 * n for n in good]
+        wait_until(lambda: len(queue.dead_letters()) >= len(CRASHING))
+        dead = sorted((each.data["n"], each.attempts) for each in queue.dead_letters())
+        assert dead == [(n, 4) for n in CRASHING]
+        # Suspects run apart, so none lost its last attempt to the crash of another.
+        assert {each["n"] for each in events("resume", CRASHING) if each["attempt"] == 4} == set(CRASHING)
+        crashes = {each["pid"]: -signal.SIGKILL for each in events("resume", CRASHING)}
+        assert {each.pid: each.returncode for each in supervisor.processes if each.poll()} == crashes
+
+        runs = events("start", set(good))
+        distinct = len({(each["n"], each["sleeps"]) for each in runs})
+        print(
+            f"{language}: {len(good)} good jobs, {len(runs)} runs, {distinct - len(good)} sleeps, "
+            f"{len(runs) - distinct} repeats, at most {max(each['attempt'] for each in runs)} attempts, "
+            f"{len(crashes)} crashes, {len(dead)} dead letters, {time.monotonic() - began:.0f} s"
+        )
