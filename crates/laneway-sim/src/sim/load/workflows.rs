@@ -444,7 +444,7 @@ impl Run {
             .broker
             .on_queue(&self.queue, None, async move |api, queue, _| {
                 match api.give_back(queue, request, GiveBack::All, None).await {
-                    Err(error) if error.code.class() == laneway_node::api::ErrorClass::Invalid => Ok(false),
+                    Err(error) if error.code.class() == ErrorClass::Invalid => Ok(false),
                     result => result.map(|_| true),
                 }
             });
