@@ -202,8 +202,9 @@ class Dispatcher:
         if isinstance(future, asyncio.Task):
             future.cancel()
         effect = "its retry waits for it" if waits else 'a retry may overlap it, unless on_timeout is "wait"'
-        text = "the handler of %r runs on after its timeout; %s"
-        _call_unless_done(future, _RUNS_ON_SECONDS, partial(_log.warning, text, message, effect))
+        text = "the handler of %s runs on after its timeout; %s"
+        # The worker command drops the records that have a started message among their arguments.
+        _call_unless_done(future, _RUNS_ON_SECONDS, partial(_log.warning, text, repr(message), effect))
         return TimeoutError(f"the handler timed out after {timeout:g} s")
 
     def _release_stale(self, handled_before: int) -> None:
