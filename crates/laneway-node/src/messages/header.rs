@@ -1,11 +1,11 @@
 //! The job controls that are stored with a message, as a hidden attribute.
 
 use laneway_core::internal::controls::PRIORITY_MAX;
+use laneway_core::internal::jobs::{JobId, JobRetry};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Attribute;
-use super::jobs::restore::DeadJob;
 
 /// The name of the attribute that holds a message's [`Header`]. No client can send it, and none is shown it.
 pub(super) const HEADER_NAME: &str = "\0";
@@ -21,6 +21,15 @@ enum Tag {
     Job,
     /// Needs feature level 8.
     DeadJob(Box<DeadJob>),
+}
+
+/// What a record knows beyond its message. It is stored in the dead letter's [`Header`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeadJob {
+    pub(super) id: JobId,
+    pub(super) keep_seconds: u32,
+    pub(super) chosen_id: Option<u128>,
+    pub(super) retry: JobRetry,
 }
 
 /// What a move or a peek needs to know of a stored message's job controls.

@@ -6,13 +6,12 @@ use laneway_core::internal::jobs::{JobId, JobRetry, RestoredJob};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use laneway_raft::FeatureLevel;
-use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::request::Described;
 use crate::api::{ErrorCode, RequestError};
 use crate::encryption::Keyring;
-use crate::messages::header::Header;
+use crate::messages::header::{DeadJob, Header};
 use crate::messages::leader::Leader;
 use crate::messages::outgoing::JobRequest;
 use crate::messages::{Stored, WallTime, is_sealed_body};
@@ -20,15 +19,6 @@ use crate::routing::features::feature_level;
 
 /// The libraries' default.
 const KEEP_SECONDS_ASSUMED: u32 = 86_400;
-
-/// What a record knows beyond its message. It is stored in the dead letter's [`Header`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DeadJob {
-    id: JobId,
-    keep_seconds: u32,
-    chosen_id: Option<u128>,
-    retry: JobRetry,
-}
 
 impl DeadJob {
     fn of(tables: &MessageTables, queue: QueueId, position: Position, now: WallTime) -> Option<Box<Self>> {

@@ -1,6 +1,7 @@
 //! The generator's commands for job records and workflows.
 
 use laneway_core::command::Block;
+use laneway_core::ids::QueueId;
 use laneway_core::internal::controls::{ControlItem, ControlOp};
 use laneway_core::internal::jobs::*;
 use laneway_core::internal::workflows::*;
