@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 88] = [
+const FILES: [&str; 89] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -96,6 +96,7 @@ const FILES: [&str; 88] = [
     "catalog-access-rows-5.bin",
     "catalog-access-entry-6.bin",
     "catalog-access-rows-6.bin",
+    "job-returns-entry-1.bin",
     "job-start-entry-1.bin",
     "job-start-row-1.bin",
     "dormant-jobs-entry-1.bin",
