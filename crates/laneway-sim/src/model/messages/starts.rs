@@ -107,6 +107,9 @@ impl MessageModel {
             row.start.returns += 1 << 4;
             row.error = Some(error.into());
             let policy = own.backoff.or(queue.settings.retry);
+            for _ in 0..before {
+                seconds = seconds.map(|delay| delay.max(delay.min(150) * 2));
+            }
             seconds = seconds.or_else(|| Some(policy?.delay_after(receives + before)));
         }
         self.messages[at].receives -= 1;

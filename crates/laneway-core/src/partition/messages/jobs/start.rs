@@ -5,6 +5,9 @@ use crate::messages::jobs::{GiveBack, JobId, JobStart, START_RETURNS_MAX, UNKNOW
 use crate::messages::{DeliveryState, MessageKey, MessageReply, Position, Receipt, Settle, SettleAction};
 use crate::partition::messages::{Engine, plus_seconds};
 
+/// The longest of the libraries' default delays.
+const DOUBLED_SECONDS_MAX: u32 = 300;
+
 impl Engine<'_> {
     /// Succeeds for every live receipt, so a repeat succeeds too.
     pub(crate) fn confirm_starts(&mut self, queue: QueueId, receipts: &[Receipt]) -> MessageReply {
@@ -52,11 +55,13 @@ impl Engine<'_> {
             return None;
         };
         self.check_receipt(queue, receipt).ok()?;
-        let backoff = match which {
-            GiveBack::All => 0,
-            GiveBack::UnknownJobs => self.count_unknown(queue, receipt.position, error.as_deref()?)?,
+        let seconds = match which {
+            GiveBack::All => delay_seconds.unwrap_or(0),
+            GiveBack::UnknownJobs => {
+                self.count_unknown(queue, receipt.position, error.as_deref()?, *delay_seconds)?
+            }
         };
-        let (seconds, now) = (delay_seconds.unwrap_or(backoff), self.now.lease);
+        let now = self.now.lease;
         self.edit_messages(&[receipt.position], |_, message| {
             message.release();
             if seconds > 0 {
@@ -68,7 +73,13 @@ impl Engine<'_> {
     }
 
     /// Returns the backoff of an unknown job, or `None` if its attempt must fail.
-    fn count_unknown(&mut self, queue: QueueId, position: Position, error: &str) -> Option<u32> {
+    fn count_unknown(
+        &mut self,
+        queue: QueueId,
+        position: Position,
+        error: &str,
+        delay: Option<u32>,
+    ) -> Option<u32> {
         let (id, job) = self.tables.open_job_at(queue, position)?;
         let (settings, returns) = (&self.tables.queue(queue)?.settings, job.start.unknown_returns());
         if !error.starts_with(UNKNOWN_JOB) || returns >= job.retry().unknown_returns_max(settings) {
@@ -79,7 +90,13 @@ impl Engine<'_> {
             .record(position)?
             .receive_count
             .saturating_add(returns);
-        let backoff = job.retry().delay_after(settings, deliveries);
+        let backoff = match delay {
+            // The worker cannot back off, because it sees the same attempt each time.
+            Some(delay) => delay
+                .saturating_mul(1 << returns)
+                .min(delay.max(DOUBLED_SECONDS_MAX)),
+            None => job.retry().delay_after(settings, deliveries),
+        };
         self.edit_record(id, |job| {
             job.start.count_unknown_return();
             job.error = Some(error.into());

@@ -127,6 +127,9 @@ fn an_unknown_job_gets_ten_deliveries_beside_its_lost_ones() {
                 SOURCE,
                 Operation::Control(ControlOp::GiveBack(settle, GiveBack::UnknownJobs)),
             );
+            if delivery + limit <= 10 {
+                driver.pass((1 << (delivery - 1)) - 1);
+            }
             assert_eq!(driver.receive(SOURCE, 1), []);
             driver.expire_lease(id);
         }
