@@ -8,6 +8,7 @@ mod job_defaults;
 pub(crate) mod message;
 pub(crate) mod queue;
 pub(crate) mod quotas;
+pub(crate) mod receive;
 pub(crate) mod redrive;
 pub(crate) mod settle;
 pub(crate) mod subscription;

@@ -117,7 +117,7 @@ pub mod jobs {
     pub use crate::messages::jobs::find::JobLabel;
     pub use crate::messages::jobs::names::{JobTotals, OUTCOMES, Tally, Times, WINDOW_SECONDS};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
-    pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE};
+    pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
 }
 
 /// Workflows and their steps.

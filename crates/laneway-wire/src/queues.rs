@@ -69,8 +69,8 @@ pub use queue::{
 };
 pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveRequest, RedriveStatus};
 pub use results::{
-    Deliveries, Delivery, JobAck, JobAckRequest, JobBatchResponse, JobSendResult, JobSleep, ProgressChange,
-    ProgressRequest, ReceivedJob, SleepRequest,
+    Deliveries, Delivery, JobAck, JobAckRequest, JobBatchResponse, JobReceiveRequest, JobSendResult,
+    JobSleep, ProgressChange, ProgressRequest, ReceivedJob, SleepRequest,
 };
 pub use settle::{
     DeadLetterRequest, DetailedNack, DetailedNackRequest, Nack, NackRequest, ReceiptsRequest, Rejection,

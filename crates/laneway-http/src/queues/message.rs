@@ -1,32 +1,24 @@
-//! Sending, receiving and peeking, and changing a message that waits.
+//! Sending and peeking, and changing a message that waits.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{JobContext, NOT_DUE};
-use laneway_node::internal::{Accepted, ControlView, Due, Flag, ReceiveMode, Unchanged, map_payloads};
-use laneway_node::messages::{
-    Message, MessageId, MessageState, Messages, PeekedMessage, Queue, QueueRef, ReceiveRequest,
-    ReceivedMessage, WallTime,
-};
+use laneway_node::internal::jobs::NOT_DUE;
+use laneway_node::internal::{Accepted, ControlView, Due, Unchanged, map_payloads};
+use laneway_node::messages::{Message, MessageId, MessageState, Messages, PeekedMessage, WallTime};
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields};
-use super::settle;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
 use crate::queues::any_id::AnyId;
 use crate::sending::{check_chosen_ids, due, new_message};
 use crate::{json, stamp};
-
-/// Approximate size of a received message in JSON, without its body.
-const MESSAGE_OVERHEAD_BYTES: usize = 400;
 
 pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
@@ -68,91 +60,6 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
         response.key_prefix = call.messages().key_prefix(&queue, weight);
     }
     Ok(json::response(StatusCode::CREATED, &response))
-}
-
-pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
-    let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::ReceiveOptions = call.body()?;
-    let queue = call.queue().await?;
-    let request = ReceiveRequest {
-        messages_max: body.max_messages.unwrap_or(1),
-        wait_seconds: body.wait_time,
-        visibility_seconds: body.visibility_timeout,
-        ..ReceiveRequest::default()
-    };
-    let (key, shutdown) = (call.idempotency_key()?, call.gateway.closing());
-    let mut response = wire::Deliveries::default();
-    let mode = if body.one_per_group {
-        check_one_per_group(&call, &queue, key).await?;
-        ReceiveMode::OnePerGroup
-    } else {
-        ReceiveMode::Key(key)
-    };
-    let context = call.gateway.receive_context();
-    let received = if body.ack.is_empty() {
-        let stop = Box::pin(shutdown);
-        call.messages()
-            .receive_delivered(&queue, request, mode, context, stop)
-            .await?
-    } else {
-        call.caller().check(Permission::Settle)?;
-        if body.wait_time.is_some_and(|seconds| seconds > 0) {
-            return Err(ApiError::bad_request(
-                "a receive with ack cannot have a waitTime; nothing was done",
-            ));
-        }
-        let echoes = settle::echoes(body.ack.iter());
-        let acks = body.ack.into_iter().map(|receipt| (receipt, None)).collect();
-        let both = call
-            .messages()
-            .ack_and_receive(&queue, acks, request, mode, context);
-        let (outcomes, received) = both.await?;
-        response.acks = settle::results(&call, echoes, outcomes);
-        received
-    };
-    if wants_hints && !received.is_empty() {
-        let row = Box::pin(call.messages().resolve(&queue)).await;
-        response.hints = row.ok().map(|row| hints(&row, call.gateway.node.feature_level()));
-        // A prefetched delivery that is lost with its worker would use up an attempt.
-        let mut jobs = received.iter().filter_map(|it| it.job.as_ref());
-        if let Some(hints) = &mut response.hints {
-            hints.may_prefetch &= jobs.all(|job| job.retry.attempts_max.is_none());
-        }
-    }
-    let prefix = call.messages().attribute_prefix();
-    response.messages = received
-        .into_iter()
-        .map(|it| wire::Delivery::new(received_message(it.received, prefix), it.job.map(received_job)))
-        .collect();
-    let bytes = response
-        .messages
-        .iter()
-        .map(|delivery| delivery.message.body.len() + MESSAGE_OVERHEAD_BYTES)
-        .sum();
-    Ok(json::response_of_size(StatusCode::OK, &response, bytes))
-}
-
-async fn check_one_per_group(call: &Call, queue: &QueueRef, key: Option<&str>) -> Result<(), ApiError> {
-    let problem = if key.is_some() {
-        "onePerGroup cannot have an Idempotency-Key; nothing was done"
-    } else if !call.messages().resolve(queue).await?.is_fifo() {
-        "onePerGroup needs a FIFO queue; nothing was done"
-    } else {
-        return Ok(());
-    };
-    Err(ApiError::bad_request(problem))
-}
-
-fn hints(queue: &Queue, level: FeatureLevel) -> wire::WorkerHints {
-    let limits_receives = queue.settings.dead_letter.is_some();
-    let mut hints = wire::WorkerHints::default();
-    hints.unordered_groups = queue.has(Flag::FairGroups);
-    hints.may_prefetch =
-        !(limits_receives || hints.unordered_groups || queue.needs_grants() || queue.key_limit().is_set());
-    hints.one_per_group = queue.is_fifo() && level >= FeatureLevel::RELEASE_0_5;
-    hints.needs_backoff = queue.settings.retry.is_none();
-    hints
 }
 
 pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -246,38 +153,6 @@ fn peeked_job(peeked: PeekedMessage, job: ControlView, prefix: &str) -> wire::Pe
     shown
 }
 
-fn received_message(received: ReceivedMessage, prefix: &str) -> wire::ReceivedMessage {
-    let message = received.message;
-    wire::ReceivedMessage {
-        message_id: message.id.to_string(),
-        body: text(&message.body),
-        attributes: attributes(&message, prefix),
-        sent_at: stamp::millis(message.sent),
-        receive_count: message.receive_count,
-        group_id: message.group_id,
-        seq: message.seq,
-        first_received_at: stamp::millis(received.first_received),
-        receipt: received.receipt.to_string(),
-        visible_at: stamp::millis(received.visible_at),
-    }
-}
-
-fn received_job(context: JobContext) -> wire::ReceivedJob {
-    let mut job = wire::ReceivedJob::default();
-    (job.id, job.step) = (context.reference().to_string(), context.step);
-    (job.max_attempts, job.has_backoff) = (context.retry.attempts_max, context.retry.backoff.is_some());
-    job.confirm_start = context.confirm_start;
-    job.unstarted = (context.unstarted > 0).then_some(context.unstarted);
-    job.sleeps = (context.sleeps > 0).then_some(context.sleeps);
-    job.expiries = (context.expiries > 0).then_some(context.expiries);
-    job.unique = context.is_unique;
-    job.woken = context.signal.is_some();
-    job.signal = context.signal.as_deref().and_then(json::raw);
-    job.workflow = context.workflow.map(|id| id.to_string());
-    job.progress = context.progress.as_deref().and_then(json::raw);
-    job
-}
-
 fn peeked_message(peeked: PeekedMessage, prefix: &str) -> wire::PeekedMessage {
     let message = peeked.message;
     wire::PeekedMessage {
@@ -322,6 +197,6 @@ pub(crate) fn attributes(message: &Message, prefix: &str) -> wire::Attributes {
 }
 
 /// The strict check is much faster than the lossy one.
-fn text(bytes: &[u8]) -> String {
+pub(super) fn text(bytes: &[u8]) -> String {
     str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
 }

@@ -128,7 +128,7 @@ pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Res
     settle(&call, actions, With::Values(progress)).await
 }
 
-fn text(value: Box<RawValue>) -> Bytes {
+pub(super) fn text(value: Box<RawValue>) -> Bytes {
     String::from(Box::<str>::from(value)).into()
 }
 

@@ -93,7 +93,7 @@ impl Accepted {
     }
 }
 
-pub(crate) fn name_in(attributes: &[Attribute]) -> Option<&str> {
+pub fn name_in(attributes: &[Attribute]) -> Option<&str> {
     let name = attributes.iter().find(|it| it.name == NAME_ATTRIBUTE)?;
     Some(clipped(str::from_utf8(&name.value).ok()?, NAME_BYTES_MAX))
 }

@@ -1,7 +1,7 @@
 //! Sends, receives and settlements with the members of jobs that keep a record.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::{ReceivedMessage, SendResult, SettleResult, WorkerHints};
@@ -114,6 +114,56 @@ pub struct ReceivedJob {
     /// The value of that wake.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<Box<RawValue>>,
+}
+
+/// Body of a receive, which may carry acks.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "ReceiveRequest")]
+#[non_exhaustive]
+pub struct JobReceiveRequest {
+    /// 1 to 100. Default 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_messages: Option<u32>,
+    /// Long poll timeout in seconds, 0 to 60. Default 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub wait_time: Option<u32>,
+    /// Overrides the queue's visibility timeout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub visibility_timeout: Option<u32>,
+    /// Up to 100 deliveries to acknowledge first. A receive with acks cannot long-poll.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(serialize_with = "short_acks", deserialize_with = "optional_acks")]
+    #[schemars(with = "Vec<AckEntry>")]
+    pub ack: Vec<JobAck>,
+    /// Returns at most one message of each group. It needs a FIFO queue, and a request without an idempotency
+    /// key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub one_per_group: bool,
+    /// How many of `maxMessages` have no free handler. They are returned only if every message may wait for
+    /// one. Such a receive cannot long-poll or have an idempotency key. Default 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub prefetch: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
+fn short_acks<S: Serializer>(acks: &[JobAck], serializer: S) -> Result<S::Ok, S::Error> {
+    if acks.iter().any(|ack| ack.result.is_some()) {
+        return acks.serialize(serializer);
+    }
+    serializer.collect_seq(acks.iter().map(|ack| &ack.receipt))
+}
+
+fn optional_acks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<JobAck>, D::Error> {
+    #[derive(Deserialize)]
+    struct Acks(#[serde(deserialize_with = "super::settle::entries")] Vec<JobAck>);
+
+    Ok(Option::deserialize(deserializer)?.map_or_else(Vec::new, |Acks(acks)| acks))
 }
 
 /// Body of an ack.

@@ -6,9 +6,10 @@ use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::lookup::FoundMessage;
 use crate::queues::{
     DeadLetterRequest, Deliveries, DetailedNackRequest, JobAckRequest, JobBatch, JobBatchResponse,
-    PeekedJobPage, ProgressRequest, PurgeResponse, QueueInfo, QueueInfoPage, QueueSettings, ReceiptsRequest,
-    ReceiveOptions, RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled, SettleResponse,
-    SleepRequest, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
+    JobReceiveRequest, PeekedJobPage, ProgressRequest, PurgeResponse, QueueInfo, QueueInfoPage,
+    QueueSettings, ReceiptsRequest, RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled,
+    SettleResponse, SleepRequest, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch,
+    SubscriptionSpec,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -54,8 +55,8 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Delete a message that is not in flight");
     patch "/v1/queues/{id}/messages/{message}" => queues::message::reschedule, Send, "send",
         doc("Move a message that is not in flight to another time").body::<RescheduleRequest>().json::<Rescheduled>();
-    post "/v1/queues/{id}/receive" => queues::message::receive, Receive, "receive",
-        doc("Receive messages, and optionally acknowledge earlier ones").body::<ReceiveOptions>().json::<Deliveries>();
+    post "/v1/queues/{id}/receive" => queues::receive::receive, Receive, "receive",
+        doc("Receive messages, and optionally acknowledge earlier ones").body::<JobReceiveRequest>().json::<Deliveries>();
 
     post "/v1/queues/{id}/start" => queues::settle::start, Settle, "settle",
         doc("Confirm that the last attempts of jobs start to run").body::<ReceiptsRequest>().json::<SettleResponse>();

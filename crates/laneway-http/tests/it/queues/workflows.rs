@@ -2,6 +2,7 @@
 
 mod named;
 mod operations;
+mod prefetch;
 mod sleep;
 mod start;
 mod weekend;
