@@ -45,7 +45,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         ReceiveMode::Key(key)
     };
     let context = call.gateway.receive_context();
-    let mut received = if body.ack.is_empty() {
+    let mut received = if body.ack.is_empty() && body.results.is_empty() {
         let stop = Box::pin(shutdown);
         call.messages()
             .receive_delivered(&queue, request, mode, context, stop)
@@ -57,12 +57,10 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
                 "a receive with ack cannot have a waitTime; nothing was done",
             ));
         }
-        let echoes = settle::echoes(body.ack.iter().map(|ack| &ack.receipt));
-        let acks = body
-            .ack
-            .into_iter()
-            .map(|ack| (ack.receipt, ack.result.map(settle::text)))
-            .collect();
+        let mut acks = Vec::from_iter(body.ack.into_iter().map(|receipt| (receipt, None)));
+        let results = body.results.into_iter();
+        acks.extend(results.map(|ack| (ack.receipt, ack.result.map(settle::text))));
+        let echoes = settle::echoes(acks.iter().map(|(receipt, _)| receipt));
         let both = call
             .messages()
             .ack_and_receive(&queue, acks, request, mode, context);

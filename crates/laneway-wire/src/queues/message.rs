@@ -161,7 +161,7 @@ pub struct WorkerHints {
     /// The queue has `fairGroups`, so messages of one group may run at the same time. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unordered_groups: bool,
-    /// Every node accepts results in the `ack` of a receive. Absent if false.
+    /// Every node accepts a receive with `results`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub acks_take_results: bool,
     /// Every message of this response may wait for a handler, and every node accepts a receive with

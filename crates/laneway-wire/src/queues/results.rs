@@ -1,7 +1,7 @@
 //! Sends, receives and settlements with the members of jobs that keep a record.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{ReceivedMessage, SendResult, SettleResult, WorkerHints};
@@ -45,7 +45,7 @@ impl JobSendResult {
 pub struct Deliveries {
     /// May be empty.
     pub messages: Vec<Delivery>,
-    /// One result per receipt in `ack`, in request order. Absent without acks.
+    /// One result per receipt in `ack` and `results`, in request order. Absent without acks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acks: Vec<SettleResult>,
     /// Only with messages, and if the request has the header `x-laneway-want-hints`.
@@ -133,11 +133,15 @@ pub struct JobReceiveRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub visibility_timeout: Option<u32>,
-    /// Up to 100 deliveries to acknowledge first. A receive with acks cannot long-poll.
+    /// Up to 100 receipts to acknowledge first. A receive with acks cannot long-poll.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(serialize_with = "short_acks", deserialize_with = "optional_acks")]
+    #[serde(deserialize_with = "super::settle::optional_receipts")]
+    pub ack: Vec<String>,
+    /// Further acks, which may have the results of jobs. They follow those of `ack`, and share its limit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "super::settle::entries")]
     #[schemars(with = "Vec<AckEntry>")]
-    pub ack: Vec<JobAck>,
+    pub results: Vec<JobAck>,
     /// Returns at most one message of each group. It needs a FIFO queue, and a request without an idempotency
     /// key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -150,20 +154,6 @@ pub struct JobReceiveRequest {
 
 fn is_zero(count: &u32) -> bool {
     *count == 0
-}
-
-fn short_acks<S: Serializer>(acks: &[JobAck], serializer: S) -> Result<S::Ok, S::Error> {
-    if acks.iter().any(|ack| ack.result.is_some()) {
-        return acks.serialize(serializer);
-    }
-    serializer.collect_seq(acks.iter().map(|ack| &ack.receipt))
-}
-
-fn optional_acks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<JobAck>, D::Error> {
-    #[derive(Deserialize)]
-    struct Acks(#[serde(deserialize_with = "super::settle::entries")] Vec<JobAck>);
-
-    Ok(Option::deserialize(deserializer)?.map_or_else(Vec::new, |Acks(acks)| acks))
 }
 
 /// Body of an ack.

@@ -107,10 +107,10 @@ async fn receive_stores_results_and_advertises_that_from_level_8() {
         let jobs = &got["messages"];
         let acks = json!([
             {"receipt": jobs[0]["receipt"], "result": {"total": 7}},
-            jobs[1]["receipt"],
             {"receipt": jobs[2]["receipt"], "result": "x".repeat(1 << 20)},
         ]);
-        let acks = &as_worker(broker, "q", json!({"ack": acks})).await["acks"];
+        let acks =
+            &as_worker(broker, "q", json!({"ack": [jobs[1]["receipt"]], "results": acks})).await["acks"];
         assert_eq!(
             json!([acks[0]["ok"], acks[1]["ok"], acks[2]["error"]["code"]]),
             json!([true, true, "payload_too_large"])
