@@ -7,7 +7,7 @@ import { Planner } from '../dist/worker/planner.js';
 import { Prefetch } from '../dist/worker/prefetch.js';
 import { TUNING } from '../dist/worker/tuning.js';
 
-const { parameters, defaults, cases } = JSON.parse(readFileSync('../planner-cases.json', 'utf8'));
+const { parameters, defaults, cases, jobCases } = JSON.parse(readFileSync('../planner-cases.json', 'utf8'));
 
 const tuningOf = (library) => ({
   ...TUNING,
@@ -19,8 +19,8 @@ function plan(given, tuning) {
   const prefetch = new Prefetch(concurrency, receiveMax, given.prefetch ?? undefined, batchSize ?? undefined, tuning);
   const planner = new Planner(prefetch, tuning);
   const apply = {
-    response({ asked, messages, at, bytes, ordered, mayPrefetch, onePerGroup, ms }) {
-      planner.noteResponse(asked, messages, at);
+    response({ asked, messages, at, bytes, ordered, mayPrefetch, mayPrefetchJobs, onePerGroup, ms }) {
+      planner.noteResponse(asked, messages, at, mayPrefetchJobs);
       if (messages === 0) return;
       prefetch.noteReceived(messages, bytes, ordered, mayPrefetch, onePerGroup);
       prefetch.noteReceiveTime(ms);
@@ -41,12 +41,14 @@ function plan(given, tuning) {
     open.push(request);
     if (request.kind === 'settle' || request.kind === 'ackAndReceive') outcomes.shift();
   }
-  return open.slice(given.open.length).map(({ kind, size, node }) => [kind, size, node].join(' ').trim());
+  return open
+    .slice(given.open.length)
+    .map(({ kind, size, node, prefetch }) => [kind, size, node ?? prefetch].join(' ').trim());
 }
 
 test("the file has this library's parameters", () => assert.deepEqual(TUNING, tuningOf('typescript')));
 
-for (const { name, expect, ...given } of cases) {
+for (const { name, expect, ...given } of [...cases, ...jobCases]) {
   test(name, () => {
     for (const library of ['python', 'typescript', 'rust']) {
       const requests = plan({ ...defaults.case, ...given }, tuningOf(library));

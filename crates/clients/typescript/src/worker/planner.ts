@@ -19,10 +19,10 @@ const LARGE_RESPONSE = 8;
 /** So many such responses show a backlog. Any other response cancels two. */
 const BACKLOG_SCORE = 3;
 
-/** Only a poll waits for messages. Its node is counted from the client's current one. */
+/** Only a poll waits for messages. Its node is counted from the client's current one. No handler is free for `prefetch` jobs. */
 export type ReceiveRequest =
   | { readonly kind: 'poll'; readonly size: number; readonly node: number }
-  | { readonly kind: 'receive' | 'ackAndReceive'; readonly size: number };
+  | { readonly kind: 'receive' | 'ackAndReceive'; readonly size: number; readonly prefetch?: number };
 
 export type Request = ReceiveRequest | { readonly kind: 'settle' };
 
@@ -42,6 +42,8 @@ export class Planner {
   #nodes = NODES_MAX;
   #score = BACKLOG_SCORE;
   #lastReceive: 'full' | 'short' | 'empty' | 'failed' = 'short';
+  /** How many jobs that may be prefetched have come in a row under a backlog. */
+  #streak = 0;
   #deliveredAt = -Infinity;
   #failedAt = -Infinity;
 
@@ -51,10 +53,11 @@ export class Planner {
   }
 
   /** Takes the result of any receive. */
-  noteResponse(asked: number, received: number, now: number): void {
+  noteResponse(asked: number, received: number, now: number, mayPrefetchJobs = false): void {
     const change = received >= Math.min(asked, LARGE_RESPONSE) ? 1 : -2;
     this.#score = Math.min(Math.max(this.#score + change, 0), 2 * BACKLOG_SCORE);
     this.#lastReceive = received === 0 ? 'empty' : received < asked ? 'short' : 'full';
+    this.#streak = mayPrefetchJobs && received > 0 && this.#hasBacklog ? this.#streak + received : 0;
     if (received > 0) this.#deliveredAt = now;
   }
 
@@ -62,6 +65,7 @@ export class Planner {
     // The addresses include a site that does not serve, which its probes do not show.
     if (code === 'standby' || code === 'superseded') this.#nodes = 1;
     this.#lastReceive = 'failed';
+    this.#streak = 0;
     this.#failedAt = now;
   }
 
@@ -69,12 +73,14 @@ export class Planner {
   next(load: Load, now: number): Request | undefined {
     const tuning = this.#tuning;
     const isActive = now < this.#deliveredAt + RECENT_MS && now >= this.#failedAt + RECENT_MS;
-    const spreads = isActive && this.#prefetch.isDivisible && !(this.#hasBacklog && this.#prefetch.isOn);
+    const jobRoom = this.#prefetch.jobRoom(this.#streak);
+    const prefetches = jobRoom > 0 || (this.#hasBacklog && this.#prefetch.isOn);
+    const spreads = isActive && this.#prefetch.isDivisible && !prefetches;
     const isSettle = ({ kind }: Request): boolean =>
       kind === 'settle' || (kind === 'ackAndReceive' && tuning.receivesCountAsSettles);
     const spreadMax = this.#hasBacklog ? tuning.spreadBacklogSettlesMax : tuning.spreadSettlesMax;
     const maySettle = load.open.filter(isSettle).length < (spreads ? spreadMax : tuning.settlesMax);
-    const receive = load.mayReceive ? this.#nextReceive(load, spreads) : undefined;
+    const receive = load.mayReceive ? this.#nextReceive(load, spreads, jobRoom) : undefined;
     if (receive?.size && (maySettle || !isSettle(receive))) return receive;
     return load.outcomes && maySettle ? { kind: 'settle' } : undefined;
   }
@@ -83,7 +89,11 @@ export class Planner {
     return this.#score >= BACKLOG_SCORE;
   }
 
-  #nextReceive({ messages, runs, open, outcomes }: Load, spreads: boolean): ReceiveRequest | undefined {
+  #nextReceive(
+    { messages, runs, open, outcomes }: Load,
+    spreads: boolean,
+    jobRoom: number,
+  ): ReceiveRequest | undefined {
     const tuning = this.#tuning;
     const sizes = open.filter((request) => request.kind !== 'settle').map(({ size }) => size);
     const polls = open.filter((request) => request.kind === 'poll').map(({ node }) => node);
@@ -97,13 +107,14 @@ export class Planner {
       return missing > 0 ? this.#poll(size(this.#hasBacklog ? 1 : missing), polls) : undefined;
     }
     const last = this.#lastReceive;
-    const waits = last === 'empty' || (tuning.pollsAtOnce && last !== 'failed');
+    const waits = last === 'empty' || (tuning.pollsAtOnce && last !== 'failed' && jobRoom === 0);
     // Reporting a lost receive must not wait for the polls.
     const receives = sizes.length - (waits ? 0 : polls.length);
     const receivesMax = last === 'failed' ? 1 : last === 'full' ? tuning.receivesAfterFullMax : tuning.receivesMax;
     if (receives >= receivesMax) return undefined;
-    if (outcomes === 'acks') return { kind: 'ackAndReceive', size: size() };
-    if (!waits) return { kind: 'receive', size: size() };
+    const kind = outcomes === 'acks' ? 'ackAndReceive' : 'receive';
+    if (jobRoom > 0) return { kind, ...this.#prefetch.nextForJobs(jobRoom, messages, sizes, outcomes === 'acks') };
+    if (outcomes === 'acks' || !waits) return { kind, size: size() };
     return polls.length === 0 ? this.#poll(size(), polls) : undefined;
   }
 

@@ -6,6 +6,8 @@ import { TUNING } from './tuning.js';
 const HORIZON_MS = 25;
 /** Handlers have stalled if none finishes in this time plus twice their usual time. */
 const STALL_MS = 25;
+/** A prefetched job that has waited this long goes back, because it may have been cancelled. */
+export const JOB_WAIT_MS_MAX = 100;
 const HELD_BYTES_MAX = 64 << 20;
 /** The weight of a new measurement in the moving average. */
 const SMOOTHING = 0.2;
@@ -109,6 +111,29 @@ export class Prefetch {
     if (idle > 0 && fillsIdleLane && this.#ordered && this.adapts) return Math.max(1, Math.min(most, capacity));
     if (idle > 0) return Math.min(most, share(Math.max(room, this.#ordered ? 1 : idle)));
     return room > 0 && room >= Math.min(most * refillShare, capacity / 2) ? Math.min(most, room) : 0;
+  }
+
+  /** How many jobs to hold beyond one for each handler, after `streak` jobs in a row that may be prefetched. */
+  jobRoom(streak: number): number {
+    const horizonMs = Math.min(Math.max(HORIZON_MS, 2 * this.#receiveMs), JOB_WAIT_MS_MAX);
+    if (!this.adapts || this.#mayPrefetch || this.#handlerMs > horizonMs) return 0;
+    const perHandler = Math.min(horizonMs / Math.max(this.#handlerMs, 0.001), this.#samples);
+    const heldMax = Math.min(this.#tuning.heldMax, HELD_BYTES_MAX / this.#messageBytes);
+    return Math.max(0, Math.floor(Math.min(this.concurrency * perHandler, streak / 2, heldMax - this.concurrency)));
+  }
+
+  /** Replaces `next` while there is room for jobs. Acks need a request anyway, so they refill any room. */
+  nextForJobs(
+    jobRoom: number,
+    held: number,
+    requested: readonly number[],
+    hasAcks: boolean,
+  ): { size: number; prefetch?: number } {
+    const idle = requested.reduce((rest, size) => rest - size, this.concurrency - held);
+    const size = Math.min(idle + jobRoom, this.#receiveMax);
+    const isDue = idle > 0 || size >= (hasAcks ? 1 : this.#receiveMax);
+    if (!isDue || (this.concurrency === 1 && requested.length > 0)) return { size: 0 };
+    return { size, prefetch: size > idle ? size - Math.max(idle, 0) : undefined };
   }
 
   #nextForBatches(size: number, held: number): number {
