@@ -31,6 +31,8 @@ class Process:
     is_stopping: bool = False
     # A job has killed it that was not a suspect yet.
     was_surprised: bool = False
+    # Or a suspect that had waited for its neighbours as long as it may.
+    was_impatient: bool = False
     has_crashed: bool = False
     # It has stopped while the broker refused outcomes.
     was_refused: bool = False
@@ -39,7 +41,8 @@ class Process:
 class Simulation:
     """`events` are times with the names of methods. `faults` are what may happen to a request."""
 
-    def __init__(self, records, events=(), faults=(), seed=0, **options):
+    def __init__(self, records, events=(), faults=(), seed=0, is_embedded=False, **options):
+        self.is_embedded = is_embedded
         self.records, self.events, self.faults = records, events, faults
         self.options, self.random = {"concurrency": 8, **options}, random.Random(seed)
         self.loop = SkippingLoop()
@@ -108,7 +111,8 @@ class Simulation:
         process.workers.append(queue.job_worker(**self.options))
         if any(each.queue == "rows" for each in self.records):
             process.workers.append(client.message_queue("rows").batch_worker(self.store, size=8))
-        _exit.release_together(process.workers)
+        if not self.is_embedded:
+            _exit.release_together(process.workers)
         try:
             await asyncio.gather(*(each.run() for each in process.workers))
             process.was_refused = self.loop.now < max(self.down_until, self.low_until) + 2
@@ -131,6 +135,11 @@ class Simulation:
     def resize(self):
         for worker in self.process.workers[:1]:
             worker.set_concurrency(self.random.choice([1, 3, 16]))
+
+    def stall(self):
+        """The application blocks the loop."""
+        self.loop.now += LEASE / 2 + 1 if self.disturbed_until < 0 else 2
+        self.disturbed_until = self.loop.now
 
     def outage(self):
         """Lease time stops without a quorum."""
@@ -195,6 +204,11 @@ class Simulation:
 
     async def act(self, record, job, process):
         is_first = len(runs(record)) == 1
+        if record.child:
+            record.child.due = min(record.child.due, self.loop.now + record.seconds)
+            while record.child.state != "succeeded":  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
+            return None
         if record.act == "block":
             return await self.block(record.seconds)
         if record.act in ("await, block", "block in a task"):
@@ -212,6 +226,8 @@ class Simulation:
         match record.act:
             case "crash":
                 self.kill(record.expiries < 2)
+                delivery = self.delivery(job.attributes)
+                process.was_impatient = delivery.started - delivery.leased >= isolation(record)
             case "fail":
                 raise ValueError("always")
             case "give up":
@@ -239,7 +255,7 @@ class Simulation:
         is_cut_off = now < self.cut_until + LEASE or (process and process.was_refused)
         if delivery.end == "expired" and process and record.act != "block in a task":
             self.check(1, process.has_crashed or is_cut_off, delivery)
-            delivery.is_excused = process.was_surprised or is_cut_off
+            delivery.is_excused = process.was_surprised or process.was_impatient or is_cut_off
         if delivery.end in ("ack", "nack") and (delivery.finished or -math.inf) > self.disturbed_until:
             self.check(2, now - delivery.finished < 8, delivery)
         if record.state == "dead" and record.act not in BAD:
@@ -276,6 +292,10 @@ class Simulation:
 
 def runs(record):
     return [each for each in record.deliveries if each.job]
+
+
+def isolation(record):
+    return 60 if record.attempts >= limit(record) else {2: 1, 3: 10}.get(record.expiries, 60)
 
 
 def limit(record):

@@ -27,6 +27,8 @@ class Record:
     limit: int | None = None
     group: str | None = None
     unique: bool = False
+    # Its handler sends this job, and waits until it has succeeded.
+    child: "Record | None" = None
     # When it is ready, or when its lease ends.
     due: float = 0
     id: int = 0
@@ -45,6 +47,7 @@ class Delivery:
     record: Record
     receive_id: str
     is_unconfirmed: bool
+    leased: float
     # A verb, "expired", "lost" or "cancelled".
     end: str | None = None
     # The simulation notes these: the worker's process, the handler's `Job`, and its times.
@@ -117,7 +120,7 @@ class Broker:
             record.state, record.due = "running", now + body["visibilityTimeout"]
             record.attempts += 1
             is_last = record.attempts >= (record.limit or int(declared.get(record.name, 10)))
-            record.deliveries.append(Delivery(record, headers["x-laneway-receive-id"], is_last))
+            record.deliveries.append(Delivery(record, headers["x-laneway-receive-id"], is_last, now))
             self.deliveries.append(record.deliveries[-1])
             job = {"id": str(record.id), "maxAttempts": record.limit, "confirmStart": is_last}
             job |= {"expiries": min(record.expiries, 4), "unique": record.unique, "sleeps": record.sleeps}

@@ -70,6 +70,13 @@ def test_a_stop_does_not_repeat_a_thread_whose_queue_allows_one_attempt(tmp_path
     assert error_of(job).state == "failed"
 
 
+def test_the_command_warns_of_a_handler_that_runs_on(tmp_path, url, client, name):
+    shop = Shop(tmp_path, url, client, name)
+    with shop.working("blocking", "--timeout=0.5", "--shutdown-timeout=0"):
+        shop.send("wait", path="never")
+        wait_until(lambda: "runs on after its timeout" in shop.log.read_text())
+
+
 def test_an_embedded_worker_keeps_the_lease_of_a_thread_that_runs_on(client, name):
     queue, done = client.message_queue(name), threading.Event()
     job = queue.job(name="long")(lambda job: job.progress(1) or done.wait(WAIT)).send()

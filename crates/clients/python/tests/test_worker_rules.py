@@ -1,6 +1,7 @@
 """The worker's rules on a virtual clock. LANEWAY_TEST_SEED replays a seed; LANEWAY_TEST_SEEDS runs more."""
 
 import logging
+import math
 import os
 import random
 
@@ -98,10 +99,11 @@ def test_waiting_for_a_renewal_does_not_time_a_handler_out(act):
     assert [len(each.deliveries) for each in jobs] == [1] * 8
 
 
-@pytest.mark.parametrize("attempts", [3, 10])
-def test_only_the_job_that_crashes_is_a_dead_letter(attempts):
-    bad, good = Record("crash", 1, limit=attempts), many(7, "return", 5, limit=attempts)
-    Simulation([bad, *good]).run()
+@pytest.mark.parametrize("place", [0, 7])
+@pytest.mark.parametrize(("attempts", "crash", "seconds"), [(3, 1, 5), (10, 1, 5), (10, 20, 40)])
+def test_only_the_job_that_crashes_is_a_dead_letter(attempts, crash, seconds, place):
+    bad, good = Record("crash", crash, limit=attempts), many(7, "return", seconds, limit=attempts)
+    Simulation([*good[:place], bad, *good[place:]]).run()
     assert (bad.state, states(good)) == ("dead", {"succeeded"})
 
 
@@ -111,19 +113,45 @@ def test_one_kill_costs_no_concurrency():
 
 
 def test_only_last_attempts_wait_for_a_suspect():
-    suspect, last, other = Record("return", 9, expiries=2), Record("return", 1, limit=1), Record("return", 1)
+    suspect, last, other = Record("return", 9, expiries=3), Record("return", 1, limit=1), Record("return", 1)
     Simulation([suspect, last, other]).run()
     assert overlap(runs(suspect) + runs(other)) and not overlap(runs(suspect) + runs(last))
 
 
-def test_a_suspect_that_waits_for_a_long_last_attempt_lets_others_pass():
-    long, suspect, short = (
-        Record("return", 60, limit=1),
-        Record("return", 1, expiries=2),
-        Record("return", 1, limit=1, due=5),
-    )
-    Simulation([long, suspect, short]).run()
-    assert overlap(runs(long) + runs(short)) and not overlap(runs(long) + runs(suspect))
+def test_after_two_kills_the_jobs_start_a_second_apart():
+    Simulation(jobs := many(8, "return", 6), [(1, "kill"), (34, "kill")]).run()
+    starts = [runs(each)[2].started for each in jobs]
+    assert max(starts) - min(starts) < 10
+
+
+@pytest.mark.parametrize(("expiries", "bound"), [(2, 1), (3, 10), (4, 60)])
+@pytest.mark.parametrize("kinds", ["suspect last", "last suspect", "suspect suspect"])
+def test_a_parent_keeps_its_child_out_only_for_a_time(kinds, expiries, bound):
+    first, second = ({"limit": 1} if each == "last" else {"expiries": expiries} for each in kinds.split())
+    child = Record("return", due=math.inf, **second)
+    Simulation([parent := Record("return", child=child, **first), child]).run()
+    assert bound - 0.1 <= runs(child)[0].started - runs(parent)[0].started < bound + 3
+
+
+STALLS = [(at, "stall") for at in (1, *range(20, 200, 8))]
+
+
+def test_the_applications_stalls_cost_an_embedded_worker_no_concurrency():
+    Simulation(jobs := many(100, "return", 5), STALLS, is_embedded=True, concurrency=50).run()
+    assert overlap([runs(each)[0] for each in jobs[50:]])
+
+
+@pytest.mark.parametrize("is_embedded", [False, True])
+def test_parents_that_wait_do_not_keep_their_children_out_during_stalls(is_embedded):
+    children = many(10, "return", due=math.inf)
+    parents = [Record("return", 25, child=each) for each in children]
+    Simulation(parents + children, STALLS, is_embedded=is_embedded, concurrency=50).run()
+    assert max(runs(each)[0].finished for each in parents) < 40
+
+
+def test_a_stop_fails_a_job_that_has_timed_out_and_is_waited_for():
+    Simulation([job := Record("hang", 600, "wait")], [(5, "deploy")]).run()
+    assert [each.end for each in runs(job)] == ["nack", "ack"] and "timed out" in job.error
 
 
 def test_deploys_use_no_attempt_and_repeat_no_only_attempt():

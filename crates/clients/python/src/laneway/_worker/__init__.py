@@ -177,7 +177,10 @@ class AsyncWorker:
 
     def _resize(self) -> None:
         wanted = self._concurrency
-        self._dispatcher.resize(self._stalls.limit(wanted) if self._dispatcher.runs_tasks else wanted)
+        if self._before_exit and self._dispatcher.runs_tasks:
+            starts = {handler: batch.started for batch, handler in self._dispatcher.running.items()}
+            wanted = self._stalls.limit(wanted, starts.values())
+        self._dispatcher.resize(wanted)
 
     def _is_behind(self, with_settlements: bool) -> bool:
         if with_settlements and (self._settler.unsent or self._is_settling()):
@@ -233,6 +236,8 @@ class AsyncWorker:
 
     async def _pump(self) -> None:
         while self._settler.has_work or self._open or not self._are_handlers_done:
+            if self._stalls.has_stalled:
+                self._resize()
             self._wake.clear()
             while request := self._planner.next(self._load(), monotonic()):
                 self._start_request(request)

@@ -102,6 +102,8 @@ class BatchDispatcher(Dispatcher):
                 batch = self._ready.popleft()
                 part += [(batch, message) for message in list(batch.messages)[:room]]
             self._busy += 1
+            for batch, _ in part:
+                batch.started = monotonic()
             task = asyncio.create_task(self._handle(part))
             self.running.update((batch, task) for batch, _ in part)
 

@@ -29,8 +29,6 @@ StartHandler = Callable[[Message], "asyncio.Future[None]"]
 _WAIT_SECONDS_MAX = 5.0
 # They all go back if no handler finishes in this time plus twice the usual time.
 _STALL_SECONDS = 0.025
-# A suspect waits this long for running last attempts, which may in turn be waiting for another job.
-_SUSPECT_WAIT_SECONDS = 10.0
 _SUSPECT_POLL_SECONDS = 0.02
 _GIVE_BACK_SECONDS = 1
 # How long a handler has to end after its timeout, before the log names it.
@@ -61,7 +59,7 @@ class Dispatcher:
         self._lanes: dict[str, deque[Batch]] = {}
         self._held = self._held_in_delay = 0
         self._timed_out: dict[Batch, TimeoutError] = {}
-        self._waiting_suspect: Batch | None = None
+        self._waiting_suspects: list[Batch] = []
         self._review: asyncio.TimerHandle | None = None
         self._is_stopping = self.runs_tasks = self.has_interrupted = False
 
@@ -71,7 +69,7 @@ class Dispatcher:
 
     @property
     def runs(self) -> int:
-        return len(self.running) + len(self._ready) + bool(self._waiting_suspect)
+        return len(self.running) + len(self._ready) + len(self._waiting_suspects)
 
     def resize(self, concurrency: int) -> None:
         self._prefetch.concurrency = concurrency
@@ -112,7 +110,7 @@ class Dispatcher:
         self._is_stopping = True
         for batch in list(self._delayed):
             self._end_delay(batch)
-        self._resume_suspect()
+        self._resume_suspects()
 
     def interrupt_all(self) -> None:
         for batch in {handler: batch for batch, handler in self.running.items()}.values():
@@ -140,10 +138,10 @@ class Dispatcher:
             batch = self._ready.popleft()
             if self._is_stopping or batch.lost.is_set():
                 self._close(batch)
-            elif gate.must_wait(batch.messages[0]):
-                self._waiting_suspect = batch
+            elif not gate.try_start(batch.messages[0]):
+                self._waiting_suspects.append(batch)
                 # What it waits for may be in another thread.
-                asyncio.get_running_loop().call_later(_SUSPECT_POLL_SECONDS, self._resume_suspect)
+                asyncio.get_running_loop().call_later(_SUSPECT_POLL_SECONDS, self._resume_suspects)
             else:
                 self._run(batch)
         if self._ready and not self._review and self._prefetch.fixed is None:
@@ -152,16 +150,9 @@ class Dispatcher:
                 seconds, self._release_stale, self._prefetch.handled
             )
 
-    def _resume_suspect(self) -> None:
-        if batch := self._waiting_suspect:
-            self._waiting_suspect = None
-            if monotonic() - batch.received < _SUSPECT_WAIT_SECONDS or not gate.must_wait(batch.messages[0]):
-                self._ready.appendleft(batch)
-            else:
-                self._settle_first(
-                    batch, Settlement(batch.messages[0], "release", delay=_SUSPECT_WAIT_SECONDS)
-                )
-                self._close(batch)
+    def _resume_suspects(self) -> None:
+        while self._waiting_suspects:
+            self._ready.appendleft(self._waiting_suspects.pop())
         self._dispatch()
 
     def _run(self, batch: Batch) -> None:

@@ -2,7 +2,7 @@
 
 The loop runs all tasks that are ready before it does any I/O. So after a stall, a handler's next step waits
 for the requests that are due. Tasks that a handler starts escape that, so a long stall also lowers the
-concurrency.
+concurrency of the worker command. Elsewhere, such a task cannot be told from one of the application.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 import types
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from time import monotonic
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -33,10 +33,19 @@ class Watcher:
         self._lease, self.is_behind, self._resize = lease, is_behind, resize
         self._stalls: list[float] = []
 
-    def limit(self, concurrency: int) -> int:
-        """How many handlers can repeat the longest recent stall within half a lease."""
-        most = int(self._lease / 2 / max(self._stalls)) if self._stalls else concurrency
-        return max(1, min(most, concurrency))
+    def limit(self, concurrency: int, starts: Iterable[float]) -> int:
+        """How many handlers can repeat the longest recent stall within half a lease.
+
+        Those that started before that time do not count, because they may be waiting for another job.
+        """
+        if not self._stalls:
+            return concurrency
+        waiting = sum(each < monotonic() - self._lease / 2 for each in starts)
+        return min(max(1, int(self._lease / 2 / max(self._stalls))) + waiting, concurrency)
+
+    @property
+    def has_stalled(self) -> bool:
+        return bool(self._stalls)
 
     def on_stall(self, seconds: float) -> None:
         if self._stalls or seconds >= self._lease / 2:
