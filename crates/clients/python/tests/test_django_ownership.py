@@ -78,6 +78,51 @@ assert [*jobs(session, session), session()] == ["pg_monitor shop"] * 3
 
 
 @each_pool
+def test_a_jobs_settings_are_undone_behind_transaction_pooling(server, run, options):
+    program = """
+laneway._worker._POLL_SECONDS = 0
+
+def session():
+    return sql("SELECT concat(current_user, current_setting('search_path'), current_setting('a.b', true))")
+
+def plain():
+    sql("SET search_path = tenant; SET ROLE postgres")
+    sql("SELECT set_config('a.b', '7', false)")
+    assert session() == "postgrestenant7"
+
+def hidden():
+    sql("DO $$ BEGIN SET search_path = tenant; END $$")
+    connection.connection.execute("SET SESSION AUTHORIZATION pg_read_all_data")
+    connection.close()
+
+@transaction.atomic
+def atomic():
+    sql("SET a.b TO 7")
+    sql("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+
+def overlapping():
+    sql("SET search_path = first")
+    jobs(plain)
+    plain()
+
+for change in (plain, hidden, atomic, overlapping):
+    assert [jobs(change, session)[1], session()] == ["pg_monitorshop"] * 2, change
+for is_isolated in (False, True):
+    settings.LANEWAY = dict(ISOLATE_ASYNC_JOBS=is_isolated)
+    assert asyncio.run(async_jobs(plain, session))[1] == "pg_monitorshop"
+
+# What a receiver sets is for all jobs, also for one that is still running.
+from django.db.backends.signals import connection_created
+connection_created.connect(lambda **_: sql("SET search_path = common"), weak=False)
+jobs(plain)
+assert session() == "pg_monitorcommon"
+"""
+    setup = "pool_mode=transaction connect_query='SET ROLE pg_monitor; SET search_path = shop'"
+    with server.pgbouncer(postgres=setup) as port:
+        run(program, PORT=port, OPTIONS=options and {"pool": True})
+
+
+@each_pool
 def test_no_job_inherits_a_schema_behind_pgbouncer(server, run, options):
     with server.pgbouncer(postgres="pool_mode=session") as port:
         run("assert jobs(change_schema, change_schema) == [DEFAULT] * 2\n", PORT=port, OPTIONS=options)

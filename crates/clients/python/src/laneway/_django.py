@@ -13,6 +13,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _django_postgres
+from ._django_pooler import SettingsGuard
 
 if TYPE_CHECKING:
     from ._sync_jobs import JobFunction
@@ -101,6 +102,7 @@ async def _isolated_connections() -> AsyncIterator[None]:
         # Inside a request's context, a new one has no effect by itself.
         context.token = context.token or SyncToAsync.thread_sensitive_context.set(context)
         try:
+            await sync_to_async(_install_drivers)(reuses=False)
             yield
         finally:
             await sync_to_async(_for_each_connection)(_django_postgres.close)
@@ -195,15 +197,17 @@ def _is_loaded() -> bool:
     return is_imported and sys.modules["django.conf"].settings.configured
 
 
-def _install_drivers() -> None:
+def _install_drivers(reuses: bool = True) -> None:
     connections = sys.modules["django.db"].connections if _is_loaded() else {}
     for alias in set(connections) - _thread.drivers.keys():
         _thread.drivers[alias] = None
         # An alias that no job uses may lack its engine.
         with suppress(Exception):
             each = connections[alias]
+            if each.vendor == "postgresql" and each.settings_dict["CONN_MAX_AGE"] == 0:
+                SettingsGuard(each)
             # An engine with its own `_close` may have a pool to return the session to.
-            if each.vendor == "postgresql" and each._close.__module__.startswith("django."):
+            if reuses and each.vendor == "postgresql" and each._close.__module__.startswith("django."):
                 each.Database = _thread.drivers[alias] = _django_postgres.ReusingDriver(each.Database)
 
 

@@ -31,7 +31,7 @@ class ReusingDriver:
         target = {key: params[key] for key in params.keys() - {"password", "cursor_factory", "context"}}
         if self.is_idle and not args and target == self._target:
             with suppress(self._driver.Error):
-                _execute(self.session, "SELECT 1")
+                execute(self.session, "SELECT 1")
                 # An engine may wrap it after each connect.
                 self.session.cursor_factory = self._cursor_factory
                 self.is_idle = False
@@ -66,9 +66,9 @@ def close(connection: Any) -> None:
 def _prepare_for_pool(connection: Any) -> bool:
     session = connection.connection
     with suppress(Exception):
-        if not _is_direct(session):
+        if not is_direct(session):
             # It cannot be reset, and the next job must not run in this one's schema.
-            return not _execute(
+            return not execute(
                 session, "SELECT source = 'session' FROM pg_settings WHERE name = 'search_path'"
             )
         # A subclass may have set the session up when it connected.
@@ -83,20 +83,20 @@ def _reset(connection: Any) -> bool:
     # It fails if the connection is broken, or if the handler has left a transaction open.
     with suppress(Exception):
         # The driver could go on using the statements that it has prepared.
-        if session.autocommit and getattr(session, "prepare_threshold", None) is None and _is_direct(session):
-            _execute(session, "DISCARD ALL")
+        if session.autocommit and getattr(session, "prepare_threshold", None) is None and is_direct(session):
+            execute(session, "DISCARD ALL")
             return True
     return False
 
 
-def _is_direct(session: Any) -> bool:
+def is_direct(session: Any) -> bool:
     """A pooler such as PgBouncer shares its sessions with others, and gives its clients a made-up pid."""
-    if session not in _direct and _execute(session, "SELECT pg_backend_pid()") == session.info.backend_pid:
+    if session not in _direct and execute(session, "SELECT pg_backend_pid()") == session.info.backend_pid:
         _direct.add(session)
     return session in _direct
 
 
-def _execute(session: Any, sql: str) -> object:
+def execute(session: Any, sql: str) -> object:
     with session.cursor() as cursor:
         cursor.execute(sql)
         return cursor.fetchone()[0] if cursor.description else None
