@@ -1,8 +1,10 @@
 """How many connections a client opens, and what it says if it can open none."""
 
+import asyncio
 import socket
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -76,3 +78,25 @@ def test_without_a_broker_the_warning_and_the_error_name_the_address_and_the_rem
     [warning] = caplog.messages
     for text in (warning, str(raised.value)):
         assert all(part in text for part in [*urls, "laneway dev", "LANEWAY_URL"])
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_a_stall_of_the_event_loop_does_not_time_a_request_out(proxy, name, is_connected, caplog):
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        def stall():
+            loop.time = lambda: time.monotonic() + 1000
+
+        def respond(request):
+            loop.call_soon_threadsafe(stall)
+            return request.forward()
+
+        proxy.respond = respond
+        if not is_connected:
+            loop.call_soon(stall)
+        async with laneway.AsyncClient(proxy.url, timeout=WAIT) as client:
+            assert (await client.kv(name).incr("k", forever=True)).value == 1
+
+    asyncio.run(main())
+    assert not caplog.messages

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic
+from typing import Any
 
 import aiohttp
 
@@ -18,6 +19,8 @@ AVOID_HEADER = "x-laneway-avoid"
 CLUSTER_HEADER = "x-laneway-cluster"
 # A balancer may have dropped a connection that was idle for longer, without telling either end.
 IDLE_SECONDS_MAX = 15.0
+# The attribute that marks the cancellation of a request of which nothing was sent.
+WHILE_CONNECTING = "laneway_while_connecting"
 
 # These limit the handshakes while requests fail, and while a node only asks to be avoided, as for a low disk.
 _RENEWAL_SECONDS = 0.5
@@ -76,6 +79,15 @@ class Endpoint:
         return self.is_cluster is not None or monotonic() - since < _MISROUTED_SECONDS_MAX
 
 
+class _Connector(aiohttp.TCPConnector):
+    async def connect(self, *args: Any, **options: Any) -> aiohttp.connector.Connection:
+        try:
+            return await super().connect(*args, **options)
+        except asyncio.CancelledError as error:
+            setattr(error, WHILE_CONNECTING, True)
+            raise
+
+
 @dataclass(slots=True, eq=False)
 class Pool:
     session: aiohttp.ClientSession
@@ -122,10 +134,12 @@ class Pools:
     def _new_session(self) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
             # One limit for all would let long polls hold up acks. Calls, waits and sends have their own.
-            connector=aiohttp.TCPConnector(
+            connector=_Connector(
                 limit=0, ssl=self._trust.context or True, keepalive_timeout=IDLE_SECONDS_MAX
             ),
             headers=self._headers,
+            # The transport times its requests.
+            timeout=aiohttp.ClientTimeout(),
             cookie_jar=aiohttp.DummyCookieJar(),
             # Neither proxy variables nor ~/.netrc apply.
             trust_env=False,

@@ -22,7 +22,7 @@ import aiohttp
 from yarl import URL
 
 from . import _durations, _errors, _json, _tracing
-from ._connections import AVOID_HEADER, CLUSTER_HEADER, Pool, Pools, Trust
+from ._connections import AVOID_HEADER, CLUSTER_HEADER, WHILE_CONNECTING, Pool, Pools, Trust
 from ._errors import LanewayError, NotFoundError, UnavailableError
 from ._nodes import Attempt, Health, Node, Nodes, health_of
 
@@ -38,6 +38,8 @@ DELIVERY_TIMEOUT_MAX = 300
 PAGE_MAX = 1000
 
 _PROBE_SECONDS_MAX = 3.0
+# A timeout passes in steps, so that a stall of the event loop uses only one of them.
+_TIMEOUT_STEPS = 10
 # A write that met a full disk is retried for this long, while that node's leaders move.
 _DISK_FULL_SECONDS = 2.0
 
@@ -189,14 +191,24 @@ class StandIn(Protocol):
 
 
 class _Cancellation:
-    """Interrupts the current task as `asyncio.timeout` does, which Python 3.10 lacks."""
+    """Interrupts the current task on request, or after `seconds` in which the event loop has run."""
 
-    def __init__(self) -> None:
+    def __init__(self, seconds: float) -> None:
         self._task = cast(Any, asyncio.current_task())
         self._earlier = self._task.cancelling() if sys.version_info >= (3, 11) else 0
+        self.is_requested = False
+        self._count_down(_TIMEOUT_STEPS, seconds / _TIMEOUT_STEPS)
+
+    def _count_down(self, steps: int, seconds: float) -> None:
+        if steps:
+            self.timer = self._task.get_loop().call_later(seconds, self._count_down, steps - 1, seconds)
+        else:
+            self.request()
 
     def request(self) -> None:
-        self._task.cancel()
+        if not self.is_requested:
+            self.is_requested = True
+            self._task.cancel()
 
     def withdraw(self) -> bool:
         """Returns false if the program has cancelled the task too."""
@@ -290,12 +302,12 @@ class Transport:
         node, pools = node or self.nodes.pick(), self._pools
         pool = pools.acquire(node.endpoint)
         seconds = seconds or self.settings.timeout
-        cancellation = _Cancellation()
+        cancellation = _Cancellation(seconds)
         attempt = Attempt(node, cancellation.request if is_idempotent else None, is_poll)
         health: Health | None = None
         self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
-            send = partial(_round_trip, pool, node, monotonic() + seconds)
+            send = partial(_round_trip, pool, node)
             response, content = await send(method, path, body, headers)
             is_final = is_optional
             if not is_final and _is_404_page(response, content) and await _proxy_replaces_404(send):
@@ -310,17 +322,20 @@ class Transport:
             if 200 <= status < 300 or status == also_ok:
                 return None if status == 204 else content.decode() if is_text else _json.decode(content)
             error = _error_of(node, response, content, is_final)
-        except asyncio.CancelledError:
-            if not attempt.is_aborted or not cancellation.withdraw():
+        except (asyncio.CancelledError, aiohttp.ClientError, OSError, ValueError) as cause:
+            is_cancelled = isinstance(cause, asyncio.CancelledError)
+            if is_cancelled and not (cancellation.is_requested and cancellation.withdraw()):
                 raise
-            error = UnavailableError(f"{node.url} went down before it responded", "timeout", None, True)
-        except (aiohttp.ClientError, asyncio.TimeoutError, OSError, ValueError) as cause:
-            error = self._explain(node, pool, cause, seconds)
-            if error.code != "connection":
-                # The idle connections and the cached name may lead to the same node.
-                node.endpoint.renew()
-            health = Health.FAILING if error.code == "connection" else Health.UNREACHABLE
+            if attempt.is_aborted:
+                error = UnavailableError(f"{node.url} went down before it responded", "timeout", None, True)
+            else:
+                error = self._explain(node, pool, cause, seconds)
+                if error.code != "connection":
+                    # The idle connections and the cached name may lead to the same node.
+                    node.endpoint.renew()
+                health = Health.FAILING if error.code == "connection" else Health.UNREACHABLE
         finally:
+            cancellation.timer.cancel()
             self.nodes.end(attempt, health)
             pools.release(pool)
         if isinstance(error, NotFoundError) and (queue := _QUEUE_IN_PATH.search(path)):
@@ -357,7 +372,7 @@ class Transport:
             self.nodes.one_address.on_silent_node()
         return health_of(response.status, AVOID_HEADER in response.headers)
 
-    def _explain(self, node: Node, pool: Pool, cause: Exception, seconds: float) -> LanewayError:
+    def _explain(self, node: Node, pool: Pool, cause: BaseException, seconds: float) -> LanewayError:
         if isinstance(cause, aiohttp.ClientConnectorCertificateError):
             self.settings.trust.reload()
             if self.settings.trust.context is not pool.tls:
@@ -365,9 +380,9 @@ class Transport:
             return LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
         if isinstance(cause, aiohttp.ClientConnectorError):
             return self._cannot_connect(node, cause.os_error)
-        if isinstance(cause, aiohttp.ConnectionTimeoutError):
+        if isinstance(cause, aiohttp.ConnectionTimeoutError) or hasattr(cause, WHILE_CONNECTING):
             return self._cannot_connect(node, "timed out")
-        if isinstance(cause, asyncio.TimeoutError):
+        if isinstance(cause, (asyncio.CancelledError, asyncio.TimeoutError)):
             return UnavailableError(f"{node.url} did not respond in {seconds:g} s", "timeout", None, True)
         text = f"no valid response from {node.url}: {type(cause).__name__}"
         return UnavailableError(text, "connection", None, True)
@@ -494,22 +509,17 @@ def closed() -> LanewayError:
 async def _round_trip(
     pool: Pool,
     node: Node,
-    deadline: float,
     method: str,
     path: str,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> tuple[aiohttp.ClientResponse, bytes]:
-    # aiohttp takes 0 for no limit.
-    seconds = max(deadline - monotonic(), 0.001)
     with _tracing.suppressed() if _UNTRACED_PATH.match(path) else nullcontext():
         async with pool.session.request(
             method,
             URL(node.url + path, encoded=True),
             data=io.BytesIO(body) if body and len(body) > _WHOLE_BODY_BYTES_MAX else body,
             headers=headers,
-            # Connecting times out first, which shows that nothing was sent.
-            timeout=aiohttp.ClientTimeout(total=seconds, connect=seconds * 0.9, ceil_threshold=math.inf),
             allow_redirects=False,
         ) as response:
             return response, await response.read()
