@@ -59,6 +59,8 @@ export class Delivery<R> implements Message {
   result: string | undefined;
   /** The JSON text of the job's latest progress, until the broker has it. */
   progress: string | undefined;
+  /** How often storing the last progress has failed. */
+  progressFailures = 0;
   /** Hears the broker's final response to this message's ack in a message queue. */
   onAck: ((isAccepted: boolean) => void) | undefined;
   /** The delay after a failure that the job's declaration asks for. */
@@ -70,6 +72,8 @@ export class Delivery<R> implements Message {
   /** Whether the job's handler waits for `confirmStart`, or for the worker to catch up after a stall. */
   isStarting = false;
   hasStarted = false;
+  /** Whether a call with this message alone has passed its timeout. */
+  hasTimedOut = false;
   /** The job allows one attempt. */
   startsOnce = false;
   /** No other worker can get this job, so it runs on until the broker says that its lease has ended. */

@@ -342,7 +342,8 @@ export function createWorker(
     options?.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 1, 2 ** 31 - 1);
   const waits = checkOnTimeout(options?.onTimeout) === 'wait';
   const timeout = timeoutMs === undefined ? undefined : { ms: timeoutMs, waits, warn: log.warn };
-  const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
+  const shutdownTimeoutMs = options?.shutdownTimeoutMs ?? undefined;
+  if (shutdownTimeoutMs !== undefined) checkInteger('shutdownTimeoutMs', shutdownTimeoutMs, 0, 86_400_000);
   const source = createSource(leaseSeconds, concurrency);
   const settings = { concurrency, prefetch, retryDelayMs, timeout, shutdownTimeoutMs, log, ...forJobs };
   const worker = new QueueWorker(transport, source, handler, settings);

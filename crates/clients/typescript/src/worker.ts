@@ -34,8 +34,11 @@ const TURN_MS_MAX = 20;
 const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
 const FLUSH_MS = 10_000;
-/** How long the worker command waits for cancelled handlers. By default, it then exits within the usual 30 s. */
-const ABANDON_MS = 3_000;
+const SHUTDOWN_TIMEOUT_MS = 25_000;
+/** After that default, the worker command waits this long for cancelled handlers, and exits within 30 s. */
+const ABANDON_MS = 4_500;
+/** The least time for the outcomes of the handlers that it abandons. */
+const ABANDON_FLUSH_MS = 1_000;
 /** How long a stop retries the report of its lost receives. It covers a failover, and delays a stop in an outage. */
 const REPORT_MS = 3_000;
 const WARN_INTERVAL_MS = 10_000;
@@ -59,7 +62,7 @@ export interface WorkerSettings {
   readonly prefetch: number | undefined;
   readonly retryDelayMs: number;
   readonly timeout: Timeout | undefined;
-  readonly shutdownTimeoutMs: number;
+  readonly shutdownTimeoutMs: number | undefined;
   /** @internal */
   readonly log: Log;
   readonly observe?: Observer;
@@ -98,6 +101,7 @@ export class QueueWorker<R> implements Worker {
   #scheduled = false;
   #stoppedAt: number | undefined;
   #cancelledAt = Infinity;
+  #abandonedAt = -Infinity;
   #reportUntil = Infinity;
   #fatal: Error | undefined;
   #finish: (() => void) | undefined;
@@ -204,7 +208,7 @@ export class QueueWorker<R> implements Worker {
     const { gate } = this.#settings;
     const { leaseMs } = this.#source;
     const { limit } = this.#stalls;
-    const blockedMs = this.#stalls.tick(now, this.#busy);
+    const blockedMs = this.#stalls.tick(now, this.#busy, this.#running);
     this.#applyLimit();
     if (limit >= this.#concurrency && this.#stalls.limit < this.#concurrency)
       this.#warn('fewer handlers run at once while they block the event loop; use a worker thread or --processes');
@@ -220,24 +224,22 @@ export class QueueWorker<R> implements Worker {
       if (batch.postponed && now >= batch.postponed.until) this.#giveBack(batch);
       else if (batch.postponed && gate?.delaysOthers(batch)) this.#giveBack(batch, batch.postponed.until - now);
     }
-    for (const batch of this.#ready) {
-      if (this.#isOverdue(batch, now)) this.#giveBack(batch);
-      // A suspect that waits for a long job would keep all other last attempts from running.
-      else if (gate?.mustWait(batch) && now - batch.receivedAt > leaseMs) this.#giveBack(batch, leaseMs);
-    }
+    for (const batch of this.#ready) if (this.#isOverdue(batch, now)) this.#giveBack(batch);
     if (this.#stoppedAt !== undefined) this.#tickShutdown(now, now - this.#stoppedAt);
     this.#schedule();
   }
 
   #tickShutdown(now: number, elapsedMs: number): void {
     if (elapsedMs >= POLL_GRACE_MS) for (const poll of this.#open.values()) poll?.abort();
-    if (this.#running.size === 0 || elapsedMs >= this.#settings.shutdownTimeoutMs || this.#fatal instanceof AuthError) {
+    const { shutdownTimeoutMs } = this.#settings;
+    const isLate = elapsedMs >= (shutdownTimeoutMs ?? SHUTDOWN_TIMEOUT_MS);
+    if (this.#running.size === 0 || isLate || this.#fatal instanceof AuthError) {
       for (const batch of this.#running) this.#cancel(batch, 'shutdown', 'the worker is stopping');
       this.#cancelledAt = Math.min(this.#cancelledAt, now);
     }
-    if (command.isExiting && now >= this.#cancelledAt + ABANDON_MS)
+    if (command.isExiting && now >= this.#cancelledAt + (shutdownTimeoutMs === undefined ? ABANDON_MS : FLUSH_MS))
       for (const batch of this.#running) this.#abandon(batch, now);
-    if (now >= this.#cancelledAt + FLUSH_MS) {
+    if (now >= this.#cancelledAt + FLUSH_MS && now >= this.#abandonedAt + ABANDON_FLUSH_MS) {
       this.#warn('stopped with unsettled messages, which come again when their leases end');
       this.#finish?.();
     }
@@ -246,6 +248,7 @@ export class QueueWorker<R> implements Worker {
   /** Settles a batch as if its cancelled handler had ended, which the end of the process will bring about. */
   #abandon(batch: Batch<R>, now: number): void {
     const { current } = batch;
+    this.#abandonedAt = now;
     if (current && !batch.ending) {
       const ending = this.#outcomes.endingOf(batch, current, current.signal.reason) ?? RELEASE;
       this.#outcomes.observe(batch, current, ending, now - batch.startedAt);
@@ -375,11 +378,9 @@ export class QueueWorker<R> implements Worker {
   /** Moves the next batch that can start from `ready` to `running`. */
   #claim(): Batch<R> | undefined {
     for (const batch of this.#ready) {
-      if (this.#settings.gate?.mustWait(batch)) continue;
-      if (batch.lane !== undefined) {
-        if (this.#runningLanes.has(batch.lane)) continue;
-        this.#runningLanes.add(batch.lane);
-      }
+      if (batch.lane !== undefined && this.#runningLanes.has(batch.lane)) continue;
+      if (this.#settings.gate?.tryStart(batch) === false) continue;
+      if (batch.lane !== undefined) this.#runningLanes.add(batch.lane);
       this.#ready.delete(batch);
       this.#running.add(batch);
       return batch;
@@ -422,6 +423,7 @@ export class QueueWorker<R> implements Worker {
       const isCommitted = batch.current?.transaction === 'committed';
       this.#unfinished--;
       batch.completed++;
+      batch.ticks = 0;
       // Only in a lane does an ack cover the messages before it.
       if (isCommitted && !this.#source.delaysRetries) batch.confirmed = batch.completed;
     }
@@ -460,7 +462,7 @@ export class QueueWorker<R> implements Worker {
     // In a scope of its own, what a handler stores with `AsyncLocalStorage.enterWith` reaches no other.
     const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
     for (const delivery of deliveries) delivery.scope = scope;
-    this.#stalls.noteRunning(this.#busy);
+    this.#stalls.noteStart(scope, this.#busy);
     const result = scope.runInAsyncScope(handle);
     const { timeout } = this.#settings;
     return timeout ? withTimeout(result, deliveries, timeout) : result;

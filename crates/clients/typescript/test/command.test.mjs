@@ -115,6 +115,17 @@ test("an application's own listener keeps its unhandled rejections", async (t) =
   await until(() => worker.log.includes('my own listener'));
 });
 
+for (const mode of ['strict', 'throw']) {
+  test(`with --unhandled-rejections=${mode}, a rejection ends the process`, async (t) => {
+    const { NODE_OPTIONS = '' } = process.env;
+    process.env.NODE_OPTIONS = `--unhandled-rejections=${mode}`;
+    const { send, exit } = start(t, 'jobs.mjs');
+    process.env.NODE_OPTIONS = NODE_OPTIONS;
+    await send('forget', {});
+    assert.deepEqual(await exit, [1, null]);
+  });
+}
+
 test('a child that dies, passes its timeout or is cancelled is replaced, and the others keep their attempt', async (t) => {
   const { send, file } = start(t, 'jobs.mjs', '--processes', '2', '--lease', '9');
   const neighbour = await send('wait', { file });

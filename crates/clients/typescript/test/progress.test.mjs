@@ -41,3 +41,23 @@ test('a failure stops waiting for a renewal that hangs', async (t) => {
   assert.deepEqual(await source.settle([failure(batch)]), ['ok']);
   assert.equal(state.stored, 2);
 });
+
+for (const [failures, verdicts, kept] of [
+  [1, ['retry', 'ok'], 2],
+  [Infinity, ['retry', 'retry', 'retry', 'ok'], undefined],
+]) {
+  test(`an outcome waits a few retries for its last progress, whose request fails ${failures} times`, async () => {
+    let [requests, stored] = [0, undefined];
+    const request = async (route, { body }) => {
+      if (route.endsWith('/visibility')) {
+        if (requests++ < failures) throw new Error('reset');
+        stored = JSON.parse(body).receipts[0].progress;
+      }
+      return { results: [{ ok: true }, { ok: true }] };
+    };
+    const source = new MessageSource({ request }, 'q', 30, 1);
+    const batches = [{ receipt: 'job', progress: '2', progressFailures: 0 }, { receipt: 'other' }].map(batchOf);
+    for (const verdict of verdicts) assert.deepEqual(await source.settle(batches.map(failure)), [verdict, 'ok']);
+    assert.equal(stored, kept);
+  });
+}

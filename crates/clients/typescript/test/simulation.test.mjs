@@ -63,11 +63,33 @@ for (const workers of [1, 3]) {
   });
 }
 
-test('of the jobs that block after an await, only the first round repeats, also across an idle time', async () => {
-  const jobs = [0, 400_000].flatMap((readyAt) => many(20, { does: 'awaitAndBlock', ms: 6_000, readyAt }));
-  const world = await simulate({ jobs });
-  assert.deepEqual(states(world), many(40, 'succeeded'));
-  assert(world.runs.length <= 48, `${world.runs.length} runs`);
+for (const does of ['awaitAndBlock', 'blockAndAwait']) {
+  test(`${does}: only the first round repeats, also across an idle time`, async () => {
+    const jobs = [0, 400_000].flatMap((readyAt) => many(20, { does, ms: 6_000, readyAt }));
+    const world = await simulate({ jobs });
+    assert.deepEqual(states(world), many(40, 'succeeded'));
+    assert(world.runs.length <= 48, `${world.runs.length} runs`);
+  });
+}
+
+test("the application's own stalls leave the concurrency alone", async () => {
+  const stall = (world) => world.process.post(() => world.block(12_000));
+  const events = [1_000, 20_000, 40_000].map((at) => [at, stall]);
+  const { clock, log } = await simulate({ jobs: many(96, { does: 'wait', ms: 2_000 }), events, isEmbedded: true });
+  assert.doesNotMatch(log.join(), /fewer handlers/);
+  assert(clock.now < 3 * 12_000 + 12 * 2_000);
+});
+
+test('parents that wait beside a blocking handler do not keep their child out', async () => {
+  const { log } = await simulate({
+    jobs: [
+      { does: 'return', readyAt: 60_000 },
+      { does: 'block', ms: 2_000 },
+      { does: 'blockOften', ms: 12_000, child: 0, readyAt: 3_000 },
+      ...many(5, { does: 'parent', child: 0 }),
+    ],
+  });
+  assert.match(log.join(), /fewer handlers/);
 });
 
 for (const ms of [5_000, 15_000]) {
@@ -88,6 +110,33 @@ test('all handlers run after one kill, and other jobs run beside a suspect', asy
   assert.equal(peak((await simulate({ jobs: [{ ...job, expiries: 2 }, ...many(7, job)] })).runs), 8);
 });
 
+test('a suspect and a last attempt can each wait for the other', async () => {
+  const kinds = [{ expiries: 2 }, { expiries: 4 }, { maxAttempts: 1 }];
+  for (const [parent, child] of kinds.flatMap((first) => kinds.map((second) => [first, second]))) {
+    const jobs = [
+      { does: 'parent', child: 1, ...parent },
+      { does: 'return', readyAt: 500, ...child },
+    ];
+    const { clock } = await simulate({ jobs });
+    assert(clock.now < (parent.expiries === 4 || child.expiries === 4 ? 62_000 : 2_000));
+  }
+});
+
+test('innocent suspects start a second apart', async () => {
+  const { clock } = await simulate({ jobs: many(8, { does: 'wait', ms: 6_000, expiries: 2 }) });
+  assert(clock.now < 14_000, `${clock.now} ms`);
+});
+
+test('a slow crash is isolated too, also from jobs with three attempts', async () => {
+  for (const maxAttempts of [3, 10]) {
+    const jobs = [
+      { does: 'slowCrash', ms: 15_000, maxAttempts },
+      ...many(3, { does: 'wait', ms: 20_000, maxAttempts }),
+    ];
+    assert.deepEqual(states(await simulate({ jobs })), ['failed', ...many(3, 'succeeded')]);
+  }
+});
+
 test('a suspect that is postponed, or waits for a long job, lets last attempts run', async () => {
   const long = { does: 'wait', ms: 90_000, maxAttempts: 1 };
   const suspect = { does: 'postpone', ms: 90_000, expiries: 2, readyAt: 1_000 };
@@ -99,7 +148,7 @@ test('a suspect that is postponed, or waits for a long job, lets last attempts r
 
 test('a cluster that refuses a delay gets a plain release', async () => {
   const jobs = [
-    { does: 'wait', ms: 2_500, expiries: 2 },
+    { does: 'wait', ms: 2_500, expiries: 3 },
     { does: 'return', maxAttempts: 1, readyAt: 1_000 },
   ];
   const world = await simulate({ jobs, fault: ({ json }) => json.receipts?.[0].delay && 400 });
@@ -110,7 +159,25 @@ test('a job with two attempts survives two deploys, which take less than 30 s', 
   const events = [5_000, 60_000].map((at) => [at, EVENTS.stop]);
   const world = await simulate({ jobs: [{ does: 'wait', ms: 100_000, maxAttempts: 2 }], events });
   assert.deepEqual(verbs(world), ['release', 'release', 'ack']);
-  assert(Math.max(...world.stopsMs) < 29_000);
+  assert(Math.max(...world.stopsMs) < 29_800);
+});
+
+test('a cancelled handler has 10 s to end after a chosen shutdown timeout, and 4.5 s after the default', async () => {
+  for (const [shutdownTimeoutMs, ms] of [
+    [2_000, 12_900],
+    [undefined, 30_400],
+  ]) {
+    const plan = { jobs: [{ does: 'wait', ms }], events: [[1_000, EVENTS.stop]], options: { shutdownTimeoutMs } };
+    assert((await simulate(plan)).runs[0].endedAt);
+  }
+});
+
+test('a stop fails an attempt whose handler it waits for after a timeout', async () => {
+  for (const ms of [28_000, 40_000]) {
+    const jobs = [{ does: 'wait', ms, maxAttempts: 2, declared: { timeoutMs: 500, onTimeout: 'wait' } }];
+    const { runs } = await simulate({ jobs, events: [[1_000, EVENTS.stop]] });
+    assert.deepEqual([runs[0].lease.verb, runs[0].lease.item.error], ['nack', 'the handler timed out after 500 ms']);
+  }
 });
 
 test('a stop starts no only attempt twice, and an embedded worker releases no job that runs on', async () => {

@@ -8,19 +8,25 @@ import type { Executor } from '../job/worker.js';
 import { log } from './log.js';
 
 const owners = new AsyncLocalStorage<(error: Error) => void>();
+const HAS_MODE = /--unhandled[-_]rejections\b/.test([...process.execArgv, process.env.NODE_OPTIONS].join(' '));
 
-/** Node.js calls the monitor only if neither the application nor a flag has dealt with the rejection. */
+/** Whether the application has chosen what an unhandled rejection does. */
+function hasOwnPolicy(): boolean {
+  return HAS_MODE || process.listenerCount('unhandledRejection') + process.listenerCount('uncaughtException') > 0;
+}
+
 export function watchRejections(): void {
   process.on('uncaughtExceptionMonitor', (error, origin) => {
     const owner = owners.getStore();
-    if (owner && origin === 'unhandledRejection' && process.listenerCount('uncaughtException') === 0)
+    if (owner && origin === 'unhandledRejection' && !hasOwnPolicy())
       process.once('uncaughtException', () => owner(error));
   });
 }
 
 export function owningRejections(execute: Executor): Executor {
-  return (job, delivery, timeoutMs) =>
-    new Promise((resolve, reject) => {
+  return (job, delivery, timeoutMs) => {
+    if (hasOwnPolicy()) return execute(job, delivery, timeoutMs);
+    return new Promise((resolve, reject) => {
       let isRunning = true;
       const owner = (error: Error): void => {
         const { queue, attributes, job: { id } = delivery } = delivery;
@@ -39,4 +45,5 @@ export function owningRejections(execute: Executor): Executor {
       };
       owners.run(owner, run).then(resolve, reject);
     });
+  };
 }

@@ -31,7 +31,9 @@ export function withTimeout<T>(
       error = new LanewayError(`the handler timed out after ${ms} ms`, { code: 'handler_timeout' });
       if (!waits) reject(error);
       for (const delivery of deliveries) delivery.cancel(error);
-      const { queue, id, job } = deliveries[0] as Delivery<unknown>;
+      const first = deliveries[0] as Delivery<unknown>;
+      first.hasTimedOut = deliveries.length === 1;
+      const { queue, id, job } = first;
       const effect = waits
         ? 'its retry waits for it'
         : "a retry may run beside it; set onTimeout to 'wait' to prevent that";

@@ -41,6 +41,8 @@ const REFUSED_DELAY_SECONDS = 60;
 const RESULT_CHARS_PER_WEIGHT = TUNING.resultBytesMax / REQUEST_WEIGHT_MAX;
 /** How long a job's failure waits for a renewal with earlier progress, whose node may hang. */
 const STALE_PROGRESS_WAIT_MS = 5_000;
+/** After so many retries of a job's last progress, its outcome goes without it. */
+const PROGRESS_RETRIES_MAX = 3;
 /** An item with one of these errors has kept its lease, although the broker may not call them retryable. */
 const TRANSIENT_CODES = ['internal', 'storage_full', 'limit_reached'];
 
@@ -153,16 +155,15 @@ export class MessageSource implements Source<string> {
 
   /** The next attempt resumes from the last progress, so a failure is put off while earlier progress can overwrite it. */
   async settle(settlements: readonly Settlement<string>[], judge: (error: unknown) => Verdict): Promise<Verdict[]> {
-    const mustWait = settlements.map(({ batch, to, ending }) => {
-      const delivery = batch.deliveries[to];
-      return ending && delivery && this.#hasStaleRenewal(delivery);
-    });
-    const verdicts = await this.#settleNow(
-      settlements.filter((_, at) => !mustWait[at]),
-      judge,
+    const due = await this.#saveProgress(
+      settlements.filter(({ batch, to, ending }) => {
+        const delivery = batch.deliveries[to];
+        return !(ending && delivery && this.#hasStaleRenewal(delivery));
+      }),
     );
+    const verdicts = await this.#settleNow(due, judge);
     let next = 0;
-    return mustWait.map((waits) => (waits ? 'retry' : (verdicts[next++] ?? 'retry')));
+    return settlements.map((settlement) => (settlement === due[next] ? (verdicts[next++] ?? 'retry') : 'retry'));
   }
 
   #hasStaleRenewal(delivery: Delivery<string>): boolean {
@@ -176,7 +177,6 @@ export class MessageSource implements Source<string> {
 
   /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
   async #settleNow(settlements: readonly Settlement<string>[], judge: (error: unknown) => Verdict): Promise<Verdict[]> {
-    await this.#saveProgress(settlements);
     const { ack, release, sleep, fail, deadLetter } = encode(settlements);
     const verdicts = settlements.map((): Verdict => 'ok');
     const [transport, parameter] = [this.#transport, this.queue];
@@ -336,17 +336,17 @@ export class MessageSource implements Source<string> {
     return progress === undefined ? json : `${json.slice(0, -1)},"progress":${progress}}`;
   }
 
-  /** Stores the last progress while its receipt is live, so that the next attempt can resume from it. */
-  async #saveProgress(settlements: readonly Settlement<string>[]): Promise<void> {
-    const receipts = settlements
+  /** Stores the last progress while its receipt is live, and returns the settlements that can go now. */
+  async #saveProgress(settlements: Settlement<string>[]): Promise<Settlement<string>[]> {
+    const unsaved = settlements
       .flatMap(({ batch, from, to, ending }) => batch.deliveries.slice(from, ending ? to + 1 : to))
-      .filter(({ progress }) => progress !== undefined)
-      .map((delivery) => this.#renewal(delivery));
-    if (receipts.length === 0) return;
-    await this.#extend(receipts).catch((error: LanewayError) => {
-      // Unless another node is ready for it, resuming from earlier progress is better than holding up the settlements.
-      if (error.code === 'node_down') throw error;
-    });
+      .filter(({ progress }) => progress !== undefined);
+    if (unsaved.length === 0) return settlements;
+    const results = await this.#extend(unsaved.map((delivery) => this.#renewal(delivery))).catch(() => []);
+    const retried = unsaved.filter(
+      (delivery, at) => verdictOf(results[at]) === 'retry' && delivery.progressFailures++ < PROGRESS_RETRIES_MAX,
+    );
+    return settlements.filter(({ batch }) => !batch.deliveries.some((delivery) => retried.includes(delivery)));
   }
 
   #delivery({ messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage): Delivery<string> {

@@ -59,14 +59,16 @@ export class Outcomes<R> {
 
   endingOf(batch: Batch<R>, delivery: Delivery<R>, thrown: unknown): Ending | undefined {
     const mayHaveRun = delivery.hasStarted || !(delivery.confirmStart ?? delivery.isStarting);
+    // An attempt that has timed out has failed, even if a stop ends the wait for its handler.
+    const isCancelled = batch.cancelled && !(batch.cancelled === 'shutdown' && delivery.hasTimedOut);
     // A release would let the job start again.
-    const isInterrupted = batch.cancelled && delivery.startsOnce && mayHaveRun && !batch.isLost;
+    const isInterrupted = isCancelled && delivery.startsOnce && mayHaveRun && !batch.isLost;
     if (isInterrupted && !(thrown instanceof Postpone || thrown instanceof Sleep))
       thrown = new DeadLetter(batch.cancelled === 'shutdown' ? 'interrupted by shutdown' : 'the worker lost its lease');
     const error = thrown instanceof Sleep ? NO_SLEEP : textOf(thrown).slice(0, ERROR_CHARS_MAX);
     if (delivery.transaction !== 'committed') {
       if (thrown instanceof Sleep && delivery.job && !batch.isLost) return { action: 'sleep', delayMs: thrown.delayMs };
-      if (batch.cancelled && !(isInterrupted && thrown instanceof DeadLetter)) return RELEASE;
+      if (isCancelled && !(isInterrupted && thrown instanceof DeadLetter)) return RELEASE;
       if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
       if (this.#settings.log.takesErrors)
         delivery.onDeadLetter = (isCertain) =>

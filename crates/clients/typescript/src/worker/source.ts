@@ -34,6 +34,8 @@ export class Batch<R> {
   isLost = false;
   /** When the handler of the current message was called. */
   startedAt = 0;
+  /** The worker's ticks during that call, which leave out the time of stalls. */
+  ticks = 0;
   expiresAt = 0;
   renewAt = 0;
   /** Renewals sent since the last successful one. */

@@ -1,8 +1,11 @@
 /** Keeps handlers that block the event loop from ending each other's leases. */
 
+import type { AsyncResource } from 'node:async_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { TICK_MS } from './leases.js';
+import { LoopTime } from './loop-time.js';
+import type { Batch } from './source.js';
 
 const CATCH_UP_POLL_MS = 5;
 
@@ -24,21 +27,31 @@ interface StallsHost {
 }
 
 export class Stalls {
-  /** How many handlers may run at once. */
-  limit = Infinity;
+  #limit = Infinity;
+  /** The handlers that have mostly waited, perhaps for a job that the limit would keep out. */
+  #waiting = 0;
+  /** Only after a stall, to tell the handlers' stalls from the application's. */
+  #loopTime: LoopTime | undefined;
   /** A tick that is this late shows a stall. It also bounds the time for catching up. */
   readonly #stallMs: number;
   /** A renewal is due after a third of the lease, so handlers can block for another third without harm. */
   readonly #budgetMs: number;
   readonly #host: StallsHost;
   #tickedAt = 0;
+  /** Whether a handler has run since the last tick. */
+  #isActive = false;
   #catchUpUntil = 0;
-  #window = { ms: 0, stalledMs: 0, handlers: 0 };
+  #window = { ms: 0, hasStall: false, blockedMs: 0, handlers: 0 };
 
   constructor(leaseMs: number, host: StallsHost) {
     this.#stallMs = Math.max(leaseMs / 30, TICK_MS);
     this.#budgetMs = leaseMs / 3;
     this.#host = host;
+  }
+
+  /** How many handlers may run at once. */
+  get limit(): number {
+    return this.#limit + this.#waiting;
   }
 
   open(now: number): void {
@@ -48,6 +61,7 @@ export class Stalls {
 
   close(): void {
     watched.delete(this);
+    this.#loopTime?.stop();
   }
 
   isBehind(now: number): boolean {
@@ -55,24 +69,43 @@ export class Stalls {
     return now < this.#catchUpUntil && this.#host.hasDue(now);
   }
 
-  noteRunning(handlers: number): void {
+  noteStart(scope: AsyncResource, handlers: number): void {
+    this.#loopTime?.watch(scope);
+    this.#isActive = true;
     this.#window.handlers = Math.max(this.#window.handlers, handlers);
   }
 
-  /** Returns the time since the last tick. A window begins with a handler, because an idle loop proves nothing. */
-  tick(now: number, handlers: number): number {
+  /** Returns the time since the last tick. A window leaves out idle time, which proves nothing. */
+  tick(now: number, handlers: number, running: Iterable<Batch<unknown>>): number {
     const ms = now - this.#tickedAt;
     const isStall = ms > TICK_MS + this.#stallMs;
     const window = this.#window;
     this.#tickedAt = now;
     if (isStall) this.#catchUpUntil = now + this.#stallMs;
-    if (window.handlers > 0) window.ms += ms;
-    if (window.handlers > 0 && isStall) window.stalledMs += ms;
-    if (window.ms < this.#budgetMs) return ms;
-    // A window without a stall gives an infinite limit.
-    if (window.stalledMs > this.#budgetMs || this.limit < Infinity)
-      this.limit = Math.max(1, Math.floor((window.handlers * this.#budgetMs) / window.stalledMs));
-    this.#window = { ms: 0, stalledMs: 0, handlers };
+    if (this.#isActive) window.ms += ms;
+    const handlersMs = this.#loopTime?.take() ?? 0;
+    if (this.#isActive && isStall) {
+      // If the first stall can already end leases, waiting for proof would cost the jobs another attempt.
+      window.blockedMs += !this.#loopTime && ms > 2 * this.#budgetMs ? ms : handlersMs;
+      window.hasStall = true;
+      this.#loopTime ??= new LoopTime();
+    }
+    this.#isActive = handlers > 0;
+    if (!this.#isActive) this.#loopTime?.stop();
+    if (window.ms >= this.#budgetMs) this.#endWindow(handlers);
+    this.#waiting = 0;
+    for (const batch of running) if (++batch.ticks * TICK_MS > this.#budgetMs) this.#waiting++;
     return ms;
+  }
+
+  #endWindow(running: number): void {
+    const { hasStall, blockedMs, handlers } = this.#window;
+    const active = Math.min(handlers - this.#waiting, this.#limit);
+    const blocks = blockedMs > (this.#limit < Infinity ? this.#stallMs : this.#budgetMs);
+    this.#limit = blocks ? Math.max(1, Math.floor((active * this.#budgetMs) / blockedMs)) : Infinity;
+    this.#window = { ms: 0, hasStall: false, blockedMs: 0, handlers: running };
+    if (hasStall) return;
+    this.#loopTime?.stop();
+    this.#loopTime = undefined;
   }
 }

@@ -1,11 +1,16 @@
 /**
  * Keeps a job that kills its process from making dead letters of others. A suspect is a job whose last two attempts
- * ended with their lease. A process holds one at a time, and no last attempt beside it.
+ * ended with their lease. A process starts one at a time, and no last attempt beside it. Every wait is bounded,
+ * because a job may itself wait for one that it keeps out.
  */
 
 import type { Batch } from './source.js';
 
-const SUSPECT_EXPIRIES = 2;
+/** How long a job is isolated, by its expiries. It grows, so that a slow crash is isolated too. */
+const ISOLATION_MS = [0, 0, 1_000, 10_000];
+const ISOLATION_MS_MAX = 60_000;
+/** The gate opens this much earlier, so that the jobs that it has deferred do not just miss it. */
+const EARLY_MS = 100;
 /** A job that the gate refuses is ready again after this time. */
 export const DEFER_MS = 1_000;
 
@@ -15,16 +20,21 @@ export class SuspectGate {
   /** Those that came before the suspect or with it. Later ones could keep it waiting for ever. */
   #awaited = new Set<Batch<unknown>>();
   #suspect: Batch<unknown> | undefined;
+  #opensAt = Infinity;
 
   /** Takes the batches of one receive, and returns those that must go back. */
   admit<R>(batches: readonly Batch<R>[]): Batch<R>[] {
-    const atRisk = batches.filter((batch) => isSuspect(batch) || batch.deliveries.some(({ job }) => job?.confirmStart));
+    const atRisk = batches.filter((batch) => isolationMs(batch) > 0 || isLast(batch));
     for (const batch of atRisk) this.#atRisk.add(batch);
-    if (!this.#suspect) {
-      this.#suspect = atRisk.find(isSuspect);
-      if (!this.#suspect) return [];
+    if (!this.#suspect || performance.now() >= this.#opensAt) {
+      const next = atRisk.find(isolationMs);
+      if (!next) return [];
+      if (this.#suspect && !isLast(this.#suspect)) this.#atRisk.delete(this.#suspect);
+      this.#suspect = next;
+      // It may never find a free handler.
+      this.#opensAt = next.receivedAt + 2 * isolationMs(next);
       this.#awaited = new Set(this.#atRisk);
-      this.#awaited.delete(this.#suspect);
+      this.#awaited.delete(next);
     }
     return atRisk.filter((batch) => batch !== this.#suspect);
   }
@@ -33,8 +43,12 @@ export class SuspectGate {
     return batch === this.#suspect;
   }
 
-  mustWait(batch: Batch<unknown>): boolean {
-    return this.holds(batch) && this.#awaited.size > 0;
+  tryStart(batch: Batch<unknown>): boolean {
+    if (!this.holds(batch)) return true;
+    const now = performance.now();
+    if (this.#awaited.size > 0 && now < batch.receivedAt + isolationMs(batch)) return false;
+    this.#opensAt = now + isolationMs(batch) - EARLY_MS;
+    return true;
   }
 
   delaysOthers(batch: Batch<unknown>): boolean {
@@ -50,6 +64,13 @@ export class SuspectGate {
   }
 }
 
-function isSuspect({ deliveries }: Batch<unknown>): boolean {
-  return deliveries.some(({ job }) => (job?.expiries ?? 0) >= SUSPECT_EXPIRIES);
+function isLast({ deliveries }: Batch<unknown>): boolean {
+  return deliveries.some(({ job }) => job?.confirmStart);
+}
+
+/** 0 unless it is a suspect. One on its last attempt gets no later chance of a longer time. */
+function isolationMs(batch: Batch<unknown>): number {
+  const expiries = batch.deliveries.reduce((most, { job }) => Math.max(most, job?.expiries ?? 0), 0);
+  const ms = ISOLATION_MS[expiries] ?? ISOLATION_MS_MAX;
+  return ms > 0 && isLast(batch) ? ISOLATION_MS_MAX : ms;
 }

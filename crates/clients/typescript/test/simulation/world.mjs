@@ -39,8 +39,20 @@ export const HANDLERS = {
   block: (world, { ms }) => world.block(ms),
   awaitAndBlock: (world, { ms }) => world.process.sleep(10).then(() => world.block(ms, true)),
   hang: ({ process }, _, isFirst) => isFirst && process.sleep(70_000),
-  crash: (world, job) => world.process.sleep(50).then(() => world.crash(job.expiries >= 2)),
+  crash: (world, job) => world.process.sleep(50).then(() => world.crash(job)),
   unknown: assert.fail,
+};
+
+/** No seed draws these. */
+const SCRIPTED_HANDLERS = {
+  async parent({ process, broker }, { child }) {
+    while (broker.jobs[child].state !== 'succeeded') await process.sleep(100);
+  },
+  async blockOften(world, { child, ms }) {
+    while (world.broker.jobs[child].state !== 'succeeded') await world.process.sleep(1_000).then(() => world.block(ms));
+  },
+  blockAndAwait: (world, job) => HANDLERS.awaitAndBlock(world, job).then(() => world.process.sleep(10)),
+  slowCrash: (world, { ms }) => world.process.sleep(ms).then(() => world.crash()),
 };
 
 export const EVENTS = {
@@ -118,8 +130,10 @@ export class World {
     this.clock.advanceTo(now + ms);
   }
 
-  crash(isSuspect) {
-    this.excuse(isSuspect ? 'suspect' : 'crash');
+  /** A suspect is kept from last attempts only for a time, which begins with its lease. */
+  crash({ expiries = 0, lease } = {}) {
+    const isIsolated = this.clock.now - lease?.at < ([0, 0, 900, 9_900][expiries] ?? 59_900);
+    this.excuse(isIsolated ? 'suspect' : 'crash');
     this.process.isAlive = false;
     return never();
   }
@@ -187,7 +201,7 @@ export class World {
     const { job } = runs.at(-1).lease;
     let verb = 'ack';
     try {
-      await HANDLERS[job.does](this, job, isFirst);
+      await (HANDLERS[job.does] ?? SCRIPTED_HANDLERS[job.does])(this, job, isFirst);
     } catch (error) {
       verb = VERBS[error.name] ?? 'nack';
       throw error;
