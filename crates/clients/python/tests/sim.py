@@ -10,7 +10,7 @@ from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass, field
 
 import pytest
-from sim_broker import Broker, refusal
+from sim_broker import Broker, limit, refusal
 from test_waits import SkippingLoop
 
 import laneway
@@ -48,6 +48,7 @@ class Simulation:
         self.loop = SkippingLoop()
         self.loop.set_exception_handler(lambda _, context: self.violations.append(context))
         self.broker = Broker(records, self.loop.time, self.on_end)
+        self.blocked_at = -math.inf
         self.violations, self.has_deployed = [], False
         self.down_until = self.cut_until = self.low_until = self.disturbed_until = self.fault_at = -math.inf
 
@@ -139,7 +140,7 @@ class Simulation:
     def stall(self):
         """The application blocks the loop."""
         self.loop.now += LEASE / 2 + 1 if self.disturbed_until < 0 else 2
-        self.disturbed_until = self.loop.now
+        self.disturbed_until = self.blocked_at = self.loop.now
 
     def outage(self):
         """Lease time stops without a quorum."""
@@ -149,6 +150,9 @@ class Simulation:
 
     def cut_off(self):
         self.cut_until = self.down_until = self.disturbed_until = self.loop.now + OUTAGE
+
+    def restore_older(self):
+        self.broker.is_older = True
 
     def low_disk(self):
         self.broker.has_low_disk = True
@@ -167,7 +171,8 @@ class Simulation:
             fault = self.random.choice(self.faults)
             self.fault_at = self.loop.now + (8 if fault == "late" else 1)
         await asyncio.sleep(self.random.uniform(0.001, 0.005))
-        if fault in (429, 503, 507) or (fault == 413 and len(body.get("receipts", body.get("ack", []))) > 1):
+        outcomes = body.get("receipts") or body.get("ack") or body.get("results", [])
+        if fault in (429, 503, 507) or (fault == 413 and len(outcomes) > 1):
             raise refusal(429 if method == "GET" else fault)
         if not is_open():
             raise refusal(503)
@@ -177,6 +182,7 @@ class Simulation:
             raise laneway.UnavailableError("no response", "timeout", None, True)
         for message in response.get("messages", []):
             self.delivery(message["attributes"]).process = process
+            self.delivery(message["attributes"]).arrived = self.loop.now
         return response
 
     def delivery(self, attributes):
@@ -195,10 +201,16 @@ class Simulation:
             return None
         self.check(3, row == {"price": 5}, row)
         self.check(5, not delivery.job and not delivery.is_unconfirmed, delivery)
+        if delivery.leased > self.blocked_at + 3:
+            # Only a prefetched job waits for a handler, and not for long.
+            is_exposed = delivery.record.expiries >= 2 or job.attempt >= limit(delivery.record)
+            wait = math.inf if is_exposed or delivery.record.group else 0.101 if delivery.has_hint else 0
+            self.check(4, self.loop.now - delivery.arrived <= wait, delivery)
         row["price"] *= 100
         delivery.job, delivery.started = job, self.loop.now
         try:
-            return await self.act(delivery.record, job, delivery.process)
+            delivery.returned = await self.act(delivery.record, job, delivery.process)
+            return delivery.returned
         finally:
             delivery.finished = self.loop.now
 
@@ -248,6 +260,7 @@ class Simulation:
 
     async def block(self, seconds):
         self.loop.now += seconds
+        self.blocked_at = self.loop.now
         self.disturbed_until = max(self.disturbed_until, self.loop.now)
 
     def on_end(self, delivery):
@@ -284,6 +297,7 @@ class Simulation:
         self.check(1, record.state != "succeeded" or record.act not in BAD, record)
         if record.state == "succeeded" and record.queue == "jobs":
             self.check(1, record.deliveries[-1].finished is not None, record)
+            self.check(1, record.result == record.deliveries[-1].returned, record)
             self.check(1, record.act != "progress" or record.progress == 100, record)
         free = ("sleep", "release") if limit(record) > 1 else ("sleep",)
         starts = sum(each.end not in free for each in runs(record)) - (record.act == "postpone")
@@ -296,7 +310,3 @@ def runs(record):
 
 def isolation(record):
     return 60 if record.attempts >= limit(record) else {2: 1, 3: 10}.get(record.expiries, 60)
-
-
-def limit(record):
-    return record.limit or (1 if record.name == "once" else 10)

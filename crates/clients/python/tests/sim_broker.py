@@ -14,7 +14,7 @@ QUEUE = {
     "deadLetterOnRetention": True,
 }
 EXPIRED = {"error": {"code": "receipt_expired", "message": "", "retryable": False}}
-CODES = {413: "http_413", 429: "overloaded", 503: "no_leader", 507: "storage_full"}
+CODES = {400: "invalid_request", 413: "http_413", 429: "overloaded", 503: "no_leader", 507: "storage_full"}
 
 
 @dataclass(eq=False)
@@ -38,6 +38,7 @@ class Record:
     sleeps: int = 0
     unknowns: int = 0
     progress: object = None
+    result: object = None
     error: str | None = None
     deliveries: list = field(default_factory=list, repr=False)
 
@@ -48,15 +49,29 @@ class Delivery:
     receive_id: str
     is_unconfirmed: bool
     leased: float
-    # A verb, "expired", "lost" or "cancelled".
+    # A verb, "expired", "lost", "withheld" or "cancelled".
     end: str | None = None
+    # Its response had the hint `mayPrefetchJobs`, and its request had no handler for it.
+    has_hint: bool = False
+    is_prefetched: bool = False
     # The simulation notes these: the worker's process, the handler's `Job`, and its times.
     process: object = None
     job: object = None
+    returned: object = None
+    arrived: float | None = None
     started: float | None = None
     finished: float | None = None
     # Its lease ended in one of the ways that rule 4 allows.
     is_excused: bool = False
+
+
+def limit(record):
+    return record.limit or (1 if record.name == "once" else 10)
+
+
+def may_prefetch(record):
+    is_free = record.queue == "jobs" and not record.unique and not record.group
+    return is_free and record.attempts == 1 and limit(record) >= 5
 
 
 def refusal(status):
@@ -67,6 +82,7 @@ class Broker:
     def __init__(self, records, clock, on_end):
         self.records, self.clock, self.on_end = records, clock, on_end
         self.deliveries, self.has_low_disk = [], False
+        self.is_older, self.verbs = False, []
         for number, record in enumerate(records):
             record.id = number
 
@@ -92,13 +108,16 @@ class Broker:
             return {"schedules": [], "nextCursor": None}
         queue, _, verb = path.removeprefix("/v1/queues/").partition("/")
         self.expire()
+        self.verbs.append(verb)
+        if self.is_older and body.keys() & {"prefetch", "results"}:
+            raise refusal(400)
         if not verb:
             return QUEUE
         if self.has_low_disk and verb == "sleep":
             raise refusal(507)
         if verb != "receive":
             return {"results": [self.settle(verb, each) for each in body["receipts"]]}
-        acks = [self.settle("ack", each) for each in body.get("ack", [])]
+        acks = [self.settle("ack", each) for each in body.get("ack", []) + body.get("results", [])]
         for each in self.in_flight():
             if each.receive_id in headers.get("x-laneway-lost-receives", ""):
                 self.end(each, "lost", gives_back=True)
@@ -107,7 +126,19 @@ class Broker:
             if not messages:
                 await asyncio.sleep(1)
                 messages = self.receive(queue, body, headers) if is_open() else []
-        return {"acks": acks, "messages": messages, "hints": {"mayPrefetch": False, "needsBackoff": False}}
+        assert not body.get("prefetch") or (
+            body["prefetch"] <= body["maxMessages"] and "waitTime" not in body
+        )
+        deliveries = [self.deliveries[int(each["receipt"])] for each in messages]
+        has_hint = not self.is_older and all(may_prefetch(each.record) for each in deliveries)
+        for at, each in enumerate(deliveries):
+            each.has_hint, each.is_prefetched = has_hint, at >= body["maxMessages"] - body.get("prefetch", 0)
+            if each.is_prefetched and not has_hint:
+                self.end(each, "withheld", gives_back=True)
+                messages.pop()
+        hints = {"mayPrefetch": False, "needsBackoff": False}
+        hints |= {"mayPrefetchJobs": has_hint, "acksTakeResults": not self.is_older}
+        return {"acks": acks, "messages": messages, "hints": hints}
 
     def receive(self, queue, body, headers):
         now, declared = self.clock(), dict(parse_qsl(headers.get("x-laneway-job-attempts", "")))
@@ -155,6 +186,7 @@ class Broker:
                 record.due = self.clock() + entry["visibilityTimeout"]
                 record.progress = entry.get("progress", record.progress)
             case "ack" | "dead-letter":
+                record.result = entry.get("result")
                 self.end(delivery, verb, "succeeded" if verb == "ack" else "dead")
             case "release" | "sleep":
                 record.sleeps += verb == "sleep"

@@ -14,14 +14,18 @@ FILE = json.loads((Path(__file__).parents[2] / "planner-cases.json").read_text()
 
 def parse(text):
     kind, *numbers = text.split()
-    return Request(kind, *map(int, numbers))
+    names = "size", "node" if kind == "poll" else "prefetch"
+    return Request(kind, **dict(zip(names, map(int, numbers), strict=False)))
 
 
 def apply(event, plan, sizes):
     match event["event"]:
         case "response":
-            plan.on_response(event["asked"], count := event["messages"], event["at"] / 1000)
+            plan.on_response(
+                event["asked"], count := event["messages"], event["at"] / 1000, event["mayPrefetchJobs"]
+            )
             if count:
+                sizes.on_round_trip(event["ms"] / 1000)
                 sizes.on_received(
                     event["bytes"] / count, event["ordered"], event["mayPrefetch"], event["onePerGroup"]
                 )
@@ -37,7 +41,7 @@ def apply(event, plan, sizes):
             raise AssertionError(other)
 
 
-@pytest.mark.parametrize("case", FILE["cases"], ids=lambda case: case["name"])
+@pytest.mark.parametrize("case", FILE["cases"] + FILE["jobCases"], ids=lambda case: case["name"])
 def test_case(case):
     case = FILE["defaults"]["case"] | case
     sizes = prefetch.Prefetch(case["concurrency"], case["receiveMax"], case["prefetch"], case["batchSize"])

@@ -46,6 +46,10 @@ def scenario(seed):
     names = some(["deploy", "deploy", "cancel", "resize", "low_disk"], 0.3)
     names += some([draw.choice(["outage", "cut_off"])], 0.6)
     events = [(draw.uniform(0.1, draw.choice([1, 8, 40])), name) for name in names]
+    if draw.random() < 0.4:
+        # A backlog of quick jobs makes the worker prefetch when it meets the others.
+        records[:0] = many(60, "return", draw.choice([0, 0.01]))
+        events += [(draw.uniform(0.03, 0.1), name) for name in some(["kill", "deploy", "restore_older"], 0.2)]
     return Simulation(records, events, some([413, 429, 503, 507, "lost", "late"]), seed)
 
 

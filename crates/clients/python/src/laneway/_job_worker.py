@@ -11,9 +11,11 @@ from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlencode
+from urllib.parse import parse_qsl, urlencode
 
-from . import _job_queues, _job_schedules, _json
+import msgspec
+
+from . import _job_queues, _job_schedules
 from ._errors import LanewayError, Postpone
 from ._job_functions import Declared, function_for
 from ._message import Message
@@ -39,6 +41,8 @@ _CANCEL_AGAIN_SECONDS = 60
 # The broker's limits for the header with the declared attempts.
 _DECLARED_NAMES_MAX = 32
 _DECLARED_BYTES_MAX = 2048
+# The broker marks no job with fewer attempts for prefetch, if it knows the limit.
+_PREFETCH_ATTEMPTS_MIN = 5
 # Progress that is refused this often in a row is dropped, so that a full node can still finish its jobs.
 _PROGRESS_REFUSALS_MAX = 5
 _PLAIN = re.compile(r"[\w.-]+", re.ASCII)
@@ -70,6 +74,9 @@ class JobSource(MessageSource):
         self._headers = self._headers | {"x-laneway-confirms-start": "1"}
         if declared := _declared_attempts(self._jobs):
             self._headers["x-laneway-job-attempts"] = declared
+        named = dict(parse_qsl(declared))
+        limits = [job._attempts_max for name, job in list(self._jobs.items()) if name not in named]
+        self.prefetches_jobs = all(each >= _PREFETCH_ATTEMPTS_MIN for each in limits if each)
 
     async def start(self, messages: Sequence[Message]) -> Rejections:
         # A hung node must leave time to try another.
@@ -84,6 +91,7 @@ class JobSource(MessageSource):
         wait: int,
         one_per_group: bool,
         offset: int = 0,
+        prefetch: int = 0,
     ) -> tuple[Rejections, list[Message]]:
         if not self._is_prepared:
             await self._prepare()
@@ -94,9 +102,7 @@ class JobSource(MessageSource):
             others = iter((await self.exchange(rest, 0, lease, 0, False))[0] if rest else ())
             return [deferred.get(each) or next(others) for each in settlements], []
         messages: list[Message] = []
-        if any(each.has_result for each in settlements):
-            rejections = await self._post("ack", _receipts([_ack(each.message) for each in settlements]))
-        elif settlements and settlements[0].verb == "dead-letter" and await self._lacks_dead_letter_queue():
+        if settlements and settlements[0].verb == "dead-letter" and await self._lacks_dead_letter_queue():
             # The nack stores the error, which the cancellation keeps.
             settlements = [replace(each, verb="nack", delay=_CANCEL_SECONDS) for each in settlements]
             rejections, _ = await super().exchange(settlements, 0, lease, 0, one_per_group)
@@ -104,7 +110,7 @@ class JobSource(MessageSource):
             await asyncio.gather(*map(self.cancel, failed))
         else:
             rejections, messages = await super().exchange(
-                settlements, count, lease, wait, one_per_group, offset
+                settlements, count, lease, wait, one_per_group, offset, prefetch
             )
         for settlement, rejection in zip(settlements, rejections, strict=True):
             if settlement.message._started and not (rejection and is_undecided(rejection)):
@@ -177,8 +183,10 @@ class JobSource(MessageSource):
             sent = {each: self._progress[each] for each in messages if each in self._progress}
             if not sent:
                 return {}
-            form = b'{"receipt":%b,"visibilityTimeout":%d,"progress":%b}'
-            changes = [form % (_json.encode(each._receipt), self._lease, text) for each, text in sent.items()]
+            changes = [
+                {"receipt": each._receipt, "visibilityTimeout": self._lease, "progress": msgspec.Raw(text)}
+                for each, text in sent.items()
+            ]
             again = {}
             for message, rejection in zip(sent, await in_halves(changes, self._post_progress), strict=True):
                 if rejection and is_undecided(rejection):
@@ -190,9 +198,9 @@ class JobSource(MessageSource):
                     self.on_lost(message)
             return again
 
-    async def _post_progress(self, changes: Sequence[bytes]) -> Rejections:
+    async def _post_progress(self, changes: Sequence[object]) -> Rejections:
         try:
-            return await self._post("visibility", _receipts(list(changes)))
+            return await self._settle("visibility", changes)
         except LanewayError as error:
             if error.status == 413 and len(changes) > 1:
                 raise
@@ -210,15 +218,6 @@ def _declared_attempts(jobs: Mapping[str, Declared[...]]) -> str:
     limits = sorted((job._retries["maxAttempts"], name) for name, job in jobs.items() if job._attempts_max)
     text = urlencode([(name, limit) for limit, name in limits[:_DECLARED_NAMES_MAX]])
     return f"{text}&"[: _DECLARED_BYTES_MAX + 1].rpartition("&")[0]
-
-
-def _receipts(entries: list[bytes]) -> bytes:
-    return b'{"receipts":[%b]}' % b",".join(entries)
-
-
-def _ack(message: Message) -> bytes:
-    receipt = _json.encode(message._receipt)
-    return b'{"receipt":%b,"result":%b}' % (receipt, message._result) if message._result else receipt
 
 
 def _outcome(verb: Verb) -> str:

@@ -20,7 +20,7 @@ from .dispatcher import Dispatcher, StartHandler
 from .leases import Lease
 from .outcomes import Failed, fail
 from .planner import Load, Planner, Request
-from .prefetch import Prefetch
+from .prefetch import JOB_WAIT_SECONDS_MAX, Prefetch
 from .settler import Settler
 from .source import Rejections, Settlement, Source, is_transient, is_undecided
 from .stalls import Watcher, pacer
@@ -288,19 +288,34 @@ class AsyncWorker:
         one_per_group = self._prefetch.wants_one_per_group
         try:
             rejections, messages = await self._source.exchange(
-                settlements, request.size, self._lease_seconds, wait, one_per_group, request.node
+                settlements,
+                request.size,
+                self._lease_seconds,
+                wait,
+                one_per_group,
+                request.node,
+                request.prefetch,
             )
             self._settler.limit.on_success()
             again = self._confirm(settlements, rejections)
             if request.size:
                 self._failures = 0
-                self._planner.on_response(request.size, len(messages), monotonic())
+                may_prefetch = self._has_job_hint() and not gate.suspects
+                self._planner.on_response(request.size, len(messages), monotonic(), may_prefetch)
             if messages:
-                self._accept(messages, max(0, monotonic() - started - wait))
-            elif not settlements:
+                self._accept(request, messages, max(0, monotonic() - started - wait))
+            elif not settlements and (request.kind == "poll" or failures):
                 await asyncio.sleep(started + _POLL_PAUSE - monotonic())
             return again
         except LanewayError as error:
+            has_new_fields = request.prefetch or (
+                request.size and any(each.has_result for each in settlements)
+            )
+            if error.status in (400, 409) and has_new_fields:
+                # The hints came from another cluster, and this one is below feature level 8.
+                self._source.hints = {**self._source.hints, "acksTakeResults": False}
+                self._planner.on_failure(error.code, monotonic())
+                return settlements
             if request.size and is_transient(error):
                 self._planner.on_failure(error.code, monotonic())
                 # Requests that fail together count once.
@@ -340,7 +355,10 @@ class AsyncWorker:
         self._forget(message)
         return []
 
-    def _accept(self, messages: list[Message], age: float) -> None:
+    def _has_job_hint(self) -> bool:
+        return self._source.prefetches_jobs and bool(self._source.hints.get("mayPrefetchJobs"))
+
+    def _accept(self, request: Request, messages: list[Message], age: float) -> None:
         source = self._source
         lease = Lease(
             source, messages, self._lease_seconds, self._request_timeout, self._lose, self._report, age
@@ -355,8 +373,17 @@ class AsyncWorker:
         refused = gate.screen(messages) if source.isolates_suspects else set()
         if refused:
             self._pause_receives(_GIVE_BACK_PAUSE)
+        if request.kind != "poll":
+            self._prefetch.on_round_trip(age)
+        # The response may have waited for a blocked loop.
+        waited = age - self._prefetch.round_trip if request.prefetch else 0
+        starts_by = monotonic() + JOB_WAIT_SECONDS_MAX - waited if self._has_job_hint() else None
+        are_jobs = source.prefetches_jobs and self._prefetch.is_for_jobs
         for batch in dict.fromkeys(lease.batches.values()):
-            self._dispatcher.add(batch, refused)
+            if are_jobs:
+                self._dispatcher.add_job(batch, refused, starts_by)
+            else:
+                self._dispatcher.add(batch, refused)
 
     def _confirm(self, settlements: list[Settlement], rejections: Rejections) -> list[Settlement]:
         again = []

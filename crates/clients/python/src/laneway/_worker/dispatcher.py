@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 import threading
 from collections import deque
@@ -91,6 +92,14 @@ class Dispatcher:
         self._ready.append(batch)
         self._dispatch()
 
+    def add_job(self, batch: Batch, refused: set[Message], starts_by: float | None) -> None:
+        """Without `starts_by` it must not wait, although prefetched jobs may have taken its handler."""
+        batch.starts_by = starts_by
+        if starts_by or batch.lane is not None or self.runs < self._prefetch.concurrency:
+            self.add(batch, refused)
+        else:
+            self._settle(Settlement(batch.messages.pop(), "release"))
+
     def interrupt(self, batch: Batch) -> None:
         """Gives up a batch. It is released once its handler has ended."""
         if batch.lost.is_set():
@@ -134,11 +143,17 @@ class Dispatcher:
         """Ends its own tasks, which may wait for a handler that hangs."""
 
     def _dispatch(self) -> None:
+        if self._ready and monotonic() >= (self._ready[0].starts_by or math.inf):
+            # All go back, so that none overtakes the first.
+            self._prefetch.on_stall()
+            while self._ready and self._ready[0].starts_by:
+                self._close(self._ready.popleft())
         while self._ready and (self._is_stopping or len(self.running) < self._prefetch.concurrency):
             batch = self._ready.popleft()
             if self._is_stopping or batch.lost.is_set():
                 self._close(batch)
             elif not gate.try_start(batch.messages[0]):
+                batch.starts_by = None
                 self._waiting_suspects.append(batch)
                 # What it waits for may be in another thread.
                 asyncio.get_running_loop().call_later(_SUSPECT_POLL_SECONDS, self._resume_suspects)
@@ -146,6 +161,8 @@ class Dispatcher:
                 self._run(batch)
         if self._ready and not self._review and self._prefetch.fixed is None:
             seconds = min(_STALL_SECONDS + 2 * self._prefetch.mean_seconds, _WAIT_SECONDS_MAX)
+            if starts_by := self._ready[0].starts_by:
+                seconds = starts_by - monotonic()
             self._review = asyncio.get_running_loop().call_later(
                 seconds, self._release_stale, self._prefetch.handled
             )
@@ -200,7 +217,9 @@ class Dispatcher:
 
     def _release_stale(self, handled_before: int) -> None:
         self._review = None
-        has_stalled = self._prefetch.handled == handled_before
+        has_stalled = self._prefetch.handled == handled_before and not any(
+            each.starts_by for each in self._ready
+        )
         while self._ready and (has_stalled or monotonic() - self._ready[0].received >= _WAIT_SECONDS_MAX):
             self._prefetch.on_stall()
             self._close(self._ready.popleft())

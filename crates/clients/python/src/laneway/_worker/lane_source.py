@@ -34,7 +34,7 @@ class LaneSource:
     mixes_verbs = True
     delays_retries = False
     hints = NO_HINTS
-    isolates_suspects = has_retry_delay = overrides_retry = False
+    isolates_suspects = prefetches_jobs = has_retry_delay = overrides_retry = False
 
     def __init__(self, transport: Transport, queue: str, group: str, start: str) -> None:
         if start not in ("oldest", "new"):
@@ -63,6 +63,7 @@ class LaneSource:
         wait: int,
         one_per_group: bool,
         offset: int = 0,
+        prefetch: int = 0,
     ) -> tuple[Rejections, list[Message]]:
         path = f"{self._pop}&batch={count}&partitions={min(count, _LANES_PER_POP_MAX)}&leaseSeconds={lease}"
         results: list[wire.AckResult] = []

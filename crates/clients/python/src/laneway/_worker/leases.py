@@ -33,6 +33,8 @@ class Batch:
     lost: threading.Event = field(default_factory=threading.Event)
     received: float = field(default_factory=lambda: monotonic())
     started: float = 0.0
+    # A prefetched job goes back at this time.
+    starts_by: float | None = None
 
 
 class Lease:

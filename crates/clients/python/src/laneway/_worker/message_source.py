@@ -9,7 +9,9 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from .. import _errors, _json, _retries
+import msgspec
+
+from .. import _errors, _retries
 from .._errors import LanewayError
 from .._message import Message
 from .._receives import Receives
@@ -28,7 +30,7 @@ class MessageSource:
     mixes_verbs = False
     delays_retries = True
     hints = NO_HINTS
-    isolates_suspects = has_retry_delay = overrides_retry = False
+    isolates_suspects = prefetches_jobs = has_retry_delay = overrides_retry = False
     _retry_read_at = -math.inf
 
     def __init__(self, transport: Transport, queue: str) -> None:
@@ -52,33 +54,39 @@ class MessageSource:
         wait: int,
         one_per_group: bool,
         offset: int = 0,
+        prefetch: int = 0,
     ) -> tuple[Rejections, list[Message]]:
         if settlements and settlements[0].verb == "sleep":
             return await self._sleep(settlements), []
         if settlements and (not count or settlements[0].verb != "ack"):
             return await self._settle(settlements[0].verb, [_entry(each) for each in settlements]), []
-        body: wire.ReceiveRequest = {"maxMessages": count, "visibilityTimeout": lease}
+        body: dict[str, object] = {"maxMessages": count, "visibilityTimeout": lease}
         if one_per_group:
             body["onePerGroup"] = True
+        if prefetch:
+            body["prefetch"] = prefetch
         if settlements:
-            body["ack"] = [settlement.message._receipt for settlement in settlements]
-        else:
+            field = "results" if any(each.has_result for each in settlements) else "ack"
+            body[field] = [_entry(each) for each in settlements]
+        elif not prefetch:
             body["waitTime"] = wait
         seconds = wait + self._transport.settings.timeout
         with self._receives.attempt() as ids:
             response: wire.ReceiveResponse = await self._transport.request(
                 "POST",
                 f"{self._path}/receive",
-                _json.encode(body),
+                msgspec.json.encode(body),
                 headers=self._headers | ids,
                 seconds=seconds,
                 is_poll=wait > 0,
                 node=self._transport.nodes.after_current(offset),
             )
         if response["messages"]:
-            self.hints = response.get("hints") or NO_HINTS
-            if self.has_retry_delay and not self.hints["needsBackoff"]:
+            hints = response.get("hints") or NO_HINTS
+            if self.has_retry_delay and not hints["needsBackoff"]:
                 await self._read_retry(lease)
+            # Only now, because the caller takes them for those of this response.
+            self.hints = hints
         return _rejections(response.get("acks") or []), [self._message(item) for item in response["messages"]]
 
     async def _read_retry(self, lease: int) -> None:
@@ -106,9 +114,7 @@ class MessageSource:
             return [LanewayError("it needs release 0.7 of the broker", error.code)] * len(settlements)
 
     async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
-        return await self._post(verb, _json.encode({"receipts": entries}), seconds)
-
-    async def _post(self, verb: str, body: bytes, seconds: float | None = None) -> Rejections:
+        body = msgspec.json.encode({"receipts": entries})
         response: wire.SettleResponse = await self._transport.request(
             "POST", f"{self._path}/{verb}", body, headers=self._headers, seconds=seconds
         )
@@ -128,11 +134,12 @@ class MessageSource:
         return message
 
 
-def _entry(settlement: Settlement) -> str | wire.Nack:
+def _entry(settlement: Settlement) -> object:
     receipt, delay = settlement.message._receipt, math.ceil(settlement.delay or 0)
     match settlement.verb:
         case "ack":
-            return receipt
+            result = settlement.message._result
+            return {"receipt": receipt, "result": msgspec.Raw(result)} if result else receipt
         case "release":
             return {"receipt": receipt, "delay": delay} if delay else receipt
         case "sleep":

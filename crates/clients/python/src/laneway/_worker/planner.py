@@ -32,6 +32,8 @@ class Request(NamedTuple):
     size: int = 0
     # Counted from the client's current node.
     node: int = 0
+    # So many of `size` have no free handler.
+    prefetch: int = 0
 
     @property
     def settles(self) -> bool:
@@ -54,12 +56,16 @@ class Planner:
         self._score = _BACKLOG_SCORE
         self._delivered_at = self._failed_at = -math.inf
         self._has_failed = False
+        # How many jobs that may be prefetched have come in a row under a backlog.
+        self._streak = 0
 
-    def on_response(self, asked: int, received: int, now: float) -> None:
+    def on_response(self, asked: int, received: int, now: float, may_prefetch_jobs: bool) -> None:
         """Takes the result of any receive."""
         change = 1 if received >= min(asked, _LARGE_RESPONSE) else -2
         self._score = min(max(self._score + change, 0), 2 * _BACKLOG_SCORE)
         self._has_failed = False
+        continues = may_prefetch_jobs and received and self._score >= _BACKLOG_SCORE
+        self._streak = self._streak + received if continues else 0
         if received:
             self._delivered_at = now
 
@@ -68,18 +74,35 @@ class Planner:
             # The addresses include a site that does not serve, which its probes do not show.
             self._nodes = 1
         self._has_failed = True
+        self._streak = 0
         self._failed_at = now
 
     def next(self, load: Load, now: float) -> Request | None:
         """The worker starts the request, and asks again until there is none."""
         has_backlog = self._score >= _BACKLOG_SCORE
         is_active = self._failed_at <= now - _RECENT_SECONDS < self._delivered_at
-        spreads = is_active and self._prefetch.is_divisible and not (has_backlog and self._prefetch.is_on)
+        job_room = self._prefetch.job_room(self._streak)
+        prefetches = job_room or (has_backlog and self._prefetch.is_on)
+        spreads = is_active and self._prefetch.is_divisible and not prefetches
         may_settle = sum(each.settles for each in load.open) < (SPREAD_SETTLES_MAX if spreads else 1)
-        receive = self._next_receive(load, spreads, has_backlog) if load.may_receive else None
-        if receive and receive.size and (may_settle or not receive.settles):
+        receive = (
+            self._next_jobs(load, job_room) if job_room else self._next_receive(load, spreads, has_backlog)
+        )
+        if load.may_receive and receive and receive.size and (may_settle or not receive.settles):
             return receive
         return Request("settle") if load.outcomes and may_settle else None
+
+    def _next_jobs(self, load: Load, room: int) -> Request | None:
+        is_divisible, most = self._prefetch.is_divisible, self._prefetch.receive_max
+        if any(each.size and not (each.kind == "poll" and is_divisible) for each in load.open):
+            return None
+        idle = self._prefetch.concurrency - load.messages - sum(each.size for each in load.open)
+        size = min(max(idle + room, 0), most)
+        prefetch = max(size - max(idle, 0), 0)
+        # Acks need a request anyway, so they refill any room.
+        if load.outcomes == "acks":
+            return Request("ackAndReceive", size, prefetch=prefetch)
+        return Request("receive", size, prefetch=prefetch) if idle > 0 or size == most else None
 
     def _next_receive(self, load: Load, spreads: bool, has_backlog: bool) -> Request | None:
         sizes = [each.size for each in load.open if each.size]

@@ -9,10 +9,14 @@ from dataclasses import dataclass
 # It is short, because an urgent message may arrive. Lanes and FIFO groups have no priorities.
 _HORIZON_SECONDS = 0.025
 ORDERED_HORIZON_SECONDS = 1.0
+# A prefetched job that has waited this long goes back, because it may have been cancelled.
+JOB_WAIT_SECONDS_MAX = 0.1
 HELD_MAX = 1000
 _HELD_BYTES_MAX = 64 << 20
 # The weight of the latest handler in their mean duration.
 _SMOOTHING = 0.2
+# One slow receive must not pass for the usual round trip.
+_ROUND_TRIP_GROWTH_MAX = 1.2
 
 
 @dataclass
@@ -24,6 +28,7 @@ class Prefetch:
     batch_size: int | None
     handled: int = 0
     mean_seconds: float = 0.0
+    round_trip: float = 0.0
     # These describe the last response with messages.
     _message_bytes = 1.0
     _is_ordered = True
@@ -32,6 +37,9 @@ class Prefetch:
     def on_received(self, mean_bytes: float, ordered: bool, may_prefetch: bool, one_per_group: bool) -> None:
         self._message_bytes, self._is_ordered = max(mean_bytes, 1), ordered
         self._is_allowed, self._offers_one_per_group = may_prefetch, one_per_group
+
+    def on_round_trip(self, seconds: float) -> None:
+        self.round_trip = min(seconds, self.round_trip * _ROUND_TRIP_GROWTH_MAX or seconds)
 
     def on_handled(self, seconds: float) -> None:
         self.handled += 1
@@ -76,6 +84,20 @@ class Prefetch:
             # All of a receive may be from one lane, and so for one handler.
             room = min(room, per_handler)
         return min(max(room, idle), self.receive_max)
+
+    def job_room(self, streak: int) -> int:
+        """How many jobs may wait for a handler, after `streak` in a row that may be prefetched."""
+        horizon = min(max(_HORIZON_SECONDS, 2 * self.round_trip), JOB_WAIT_SECONDS_MAX)
+        if not streak or not self.is_for_jobs or self.mean_seconds > horizon:
+            return 0
+        per_handler = min(self.handled, horizon / max(self.mean_seconds, 1e-6))
+        held_max = min(HELD_MAX, _HELD_BYTES_MAX / self._message_bytes)
+        return max(0, int(min(self.concurrency * per_handler, streak / 2, held_max - self.concurrency)))
+
+    @property
+    def is_for_jobs(self) -> bool:
+        """Whether only the jobs that the broker marks may be prefetched."""
+        return self.fixed is None and not self._is_allowed
 
     def _may_prefetch(self) -> bool:
         return self._is_allowed if self.fixed is None else self.fixed > 0

@@ -50,8 +50,10 @@ class Settler:
         while self._skipped < len(self.unsent):
             first = self.unsent[self._skipped]
             if first.message.lane not in self._lanes_in_flight:
-                is_plain = first.verb == "ack" and not self._has_results
-                return "acks" if is_plain or self._source.mixes_verbs else "other"
+                # A broker that is refusing results would refuse the receive with them.
+                takes_results = self._source.hints.get("acksTakeResults") and not self._retries
+                fits = first.verb == "ack" and (takes_results or not self._has_results)
+                return "acks" if fits or self._source.mixes_verbs else "other"
             self._skipped += 1
         return None
 

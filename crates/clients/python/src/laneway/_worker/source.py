@@ -76,6 +76,8 @@ class Source(Protocol):
     hints: wire.WorkerHints
     # Whether its messages are named jobs that run in this process.
     isolates_suspects: bool
+    # Whether it may follow the hint `mayPrefetchJobs`.
+    prefetches_jobs: bool
     # Whether the program has given the worker a `retry_delay`.
     has_retry_delay: bool
     # Whether that replaces the queue's retry policy, because the policy is only the libraries' default.
@@ -95,10 +97,11 @@ class Source(Protocol):
         wait: int,
         one_per_group: bool,
         offset: int = 0,
+        prefetch: int = 0,
     ) -> tuple[Rejections, list[Message]]:
         """Settles, then receives up to `count` messages. Only without settlements can it `wait`.
 
-        A long poll goes to the node at `offset` from the current one.
+        A long poll goes to the node at `offset` from the current one. No handler is free for `prefetch` jobs.
         """
 
     async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:

@@ -36,6 +36,8 @@ class Gate:
         # The suspects and last attempts that the process holds, also while it gives them back.
         self._exposed: set[Message] = set()
         self._awaited: set[Message] = set()
+        # All suspects that it holds, also after their isolation.
+        self.suspects: set[Message] = set()
         self._starts_by = self._opens_at = 0.0
 
     def screen(self, messages: list[Message]) -> set[Message]:
@@ -44,6 +46,7 @@ class Gate:
         exposed = {*suspects, *(each for each in messages if each._is_last)}
         with self._lock:
             self._exposed |= exposed
+            self.suspects.update(suspects)
             if self._suspect and monotonic() >= self._opens_at:
                 if not self._suspect._is_last:
                     self._exposed.discard(self._suspect)
@@ -73,6 +76,7 @@ class Gate:
     def remove(self, message: Message) -> None:
         with self._lock:
             self._exposed.discard(message)
+            self.suspects.discard(message)
             self._awaited.discard(message)
             if message is self._suspect:
                 self._suspect = None
