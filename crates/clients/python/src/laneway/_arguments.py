@@ -205,6 +205,8 @@ class Signature:
         """Raises `DeadLetter` if the broker cannot store it."""
         text = _encode_value("result", value, _RESULT_BYTES_MAX)
         try:
+            if type(value) in (bool, int, str) and self._result_type in (type(value), Any):
+                return text
             arrived = self.result(json.loads(text))
         except Exception:
             # `result` raises the same for its caller. Other readers can still use the JSON value.

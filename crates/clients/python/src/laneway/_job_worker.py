@@ -95,7 +95,7 @@ class JobSource(MessageSource):
     ) -> tuple[Rejections, list[Message]]:
         if not self._is_prepared:
             await self._prepare()
-        self._lease, ended = lease, monotonic()
+        self._lease = lease
         deferred = await self._flush_progress(settlements) if self._progress else {}
         if deferred:
             rest = [each for each in settlements if each not in deferred]
@@ -114,7 +114,7 @@ class JobSource(MessageSource):
             )
         for settlement, rejection in zip(settlements, rejections, strict=True):
             if settlement.message._started and not (rejection and is_undecided(rejection)):
-                _log_attempt(settlement, rejection, ended)
+                _log_attempt(settlement, rejection)
         return rejections, messages
 
     async def _lacks_dead_letter_queue(self) -> bool:
@@ -234,26 +234,27 @@ def _outcome(verb: Verb) -> str:
             return "sleeping"
 
 
-def _log_attempt(settlement: Settlement, rejection: LanewayError | None, ended: float) -> None:
+def _log_attempt(settlement: Settlement, rejection: LanewayError | None) -> None:
     level = logging.INFO if settlement.error is None else logging.WARNING
     if not _log.isEnabledFor(level):
         return
     message, outcome = settlement.message, _outcome(settlement.verb)
-    fields = {
-        "queue": message.queue,
-        "job": message.attributes.get("job", ""),
-        "id": message._job["id"] if message._job else message.id,
-        "attempt": str(message.attempt),
-        "seconds": f"{ended - message._started:.3f}",
-        "error": settlement.error,
-    }
+    error, frames = settlement.error, []
     if rejection and rejection.code == "receipt_expired":
         outcome = "cancelled"
     elif rejection:
-        outcome, fields["error"] = "failed", f"the {settlement.verb} was rejected: {rejection}"
+        outcome, error = "failed", f"the {settlement.verb} was rejected: {rejection}"
     elif settlement.verb == "nack" and (details := settlement.details):
-        fields["at"] = ":".join(frames[-1]) if (frames := _FRAME.findall(details.stack or "")) else None
-    text = " ".join(f"{name}={_quote(value)}" for name, value in fields.items() if value is not None)
+        frames = _FRAME.findall(details.stack or "")
+    text = (
+        f"queue={_quote(message.queue)} job={_quote(message.attributes.get('job', ''))} "
+        f"id={_quote(message._job['id'] if message._job else message.id)} "
+        f"attempt={message.attempt} seconds={message._ended - message._started:.3f}"
+    )
+    if error is not None:
+        text += f" error={_quote(error)}"
+    if frames:
+        text += f" at={_quote(':'.join(frames[-1]))}"
     _log.log(level, "%s %s", outcome, text)
 
 

@@ -34,6 +34,24 @@ class Sent:
     """For `client.job`, if the message was sent with `keep`."""
 
 
+class Flag:
+    """A `threading.Event` that is cheap to make, because few handlers ever wait for it."""
+
+    _is_set = False
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def set(self) -> None:
+        self._is_set = True
+        if event := vars(self).get("event"):
+            event.set()
+
+    def wait(self, seconds: float) -> bool:
+        event: threading.Event = vars(self).setdefault("event", threading.Event())
+        return self._is_set or event.wait(seconds)
+
+
 class Message:
     """One delivery of a message. To test a handler, make one with `Message(data)`."""
 
@@ -43,10 +61,10 @@ class Message:
     _failure: BaseException | None = None
 
     # Only a worker of named jobs sets these: the broker's record, the result as JSON, when the attempt
-    # began, and the job's own limits.
+    # began and ended, and the job's own limits.
     _job: Mapping[str, Any] | None = None
     _result = b""
-    _started = 0.0
+    _started = _ended = 0.0
     _timeout: float | None = None
     _on_timeout: OnTimeout | None = None
     _attempts_max: int | None = None
@@ -166,7 +184,7 @@ class Message:
         return f"Message(id={self.id!r}, queue={self.queue!r}, lane={self.lane!r}, attempt={self.attempt})"
 
 
-_NEVER = threading.Event()
+_NEVER = Flag()
 
 
 @with_default_fields

@@ -46,6 +46,8 @@ def check(middleware: Middleware, is_async: bool) -> None:
 
 def run(chain: Chain, item: object, last: Callable[[], T]) -> list[T]:
     """Returns the results of `last`: none if a middleware skips it or catches its error."""
+    if not chain:
+        return [last()]
     results: list[T] = []
 
     def call(index: int) -> T | None:
@@ -64,6 +66,8 @@ def run(chain: Chain, item: object, last: Callable[[], T]) -> list[T]:
 
 
 async def run_async(chain: Chain, item: object, last: Callable[[], Awaitable[T]]) -> list[T]:
+    if not chain:
+        return [await last()]
     results: list[T] = []
 
     async def call(index: int) -> T | None:

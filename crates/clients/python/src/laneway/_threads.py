@@ -10,6 +10,7 @@ import os
 import queue
 import selectors
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -185,6 +186,8 @@ class HandlerPool:
         check_blocking_handler(handler)
         self._handler = handler
         self._jobs: queue.SimpleQueue[tuple[Message, asyncio.Future[None]] | None] = queue.SimpleQueue()
+        self._finished: deque[tuple[asyncio.Future[None], BaseException | None]] = deque()
+        self._is_loop_woken = False
         # Only the event loop changes these.
         self._threads = self._busy = 0
 
@@ -205,9 +208,13 @@ class HandlerPool:
             message, future = job
             # The thread's next handler must not see this one's context variables.
             error = contextvars.Context().run(self._handle, message)
-            # The loop is closed if the handler has outlived its client.
-            with contextlib.suppress(RuntimeError):
-                future.get_loop().call_soon_threadsafe(self._finish, future, error)
+            self._finished.append((future, error))
+            # Waking the loop takes a system call, which handlers that finish together share.
+            if not self._is_loop_woken:
+                self._is_loop_woken = True
+                # The loop is closed if the handler has outlived its client.
+                with contextlib.suppress(RuntimeError):
+                    future.get_loop().call_soon_threadsafe(self._finish)
         # For the next thread.
         self.close()
         _django.close_idle_connections()
@@ -232,9 +239,12 @@ class HandlerPool:
         except BaseException as error:
             return error
 
-    def _finish(self, future: asyncio.Future[None], error: BaseException | None) -> None:
-        self._busy -= 1
-        if error is None:
-            future.set_result(None)
-        else:
-            future.set_exception(error)
+    def _finish(self) -> None:
+        self._is_loop_woken = False
+        while self._finished:
+            future, error = self._finished.popleft()
+            self._busy -= 1
+            if error is None:
+                future.set_result(None)
+            else:
+                future.set_exception(error)

@@ -227,6 +227,7 @@ class AsyncWorker:
             self._forget(settlement.message)
         else:
             settlement.message._outlasts_outage = True
+            settlement.message._ended = monotonic()
             self._settler.add(settlement)
         self._wake.set()
 
@@ -311,8 +312,8 @@ class AsyncWorker:
             has_new_fields = request.prefetch or (
                 request.size and any(each.has_result for each in settlements)
             )
-            if error.status in (400, 409) and has_new_fields:
-                # The hints came from another cluster, and this one is below feature level 8.
+            if error.status in (400, 409, 413) and has_new_fields:
+                # An older cluster may have taken over, and a result may fit only in a request of its own.
                 self._source.hints = {**self._source.hints, "acksTakeResults": False}
                 self._planner.on_failure(error.code, monotonic())
                 return settlements

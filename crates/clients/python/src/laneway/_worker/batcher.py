@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import copy
 import logging
-import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
@@ -14,7 +13,7 @@ from typing import Any
 
 from .. import _durations, _sentry
 from .._errors import Postpone
-from .._message import Message
+from .._message import Flag, Message
 from .dispatcher import Dispatcher, error_of
 from .leases import Batch
 from .outcomes import UNCOMMITTED, check_handler, fail
@@ -154,7 +153,7 @@ class BatchDispatcher(Dispatcher):
             part[at] = batch, copy.copy(message)
             if not message.lease_lost:
                 batch.lost.set()
-                batch.lost = threading.Event()
+                batch.lost = Flag()
         error = self._cancel_late(future, messages[0], timeout, self._on_timeout == "wait")
         if self._on_timeout == "wait":
             await asyncio.wait([future])

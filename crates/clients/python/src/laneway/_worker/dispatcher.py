@@ -6,7 +6,6 @@ import asyncio
 import logging
 import math
 import random
-import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -14,7 +13,7 @@ from time import monotonic
 
 from .. import _sentry
 from .._errors import Sleep
-from .._message import Message, OnTimeout
+from .._message import Flag, Message, OnTimeout
 from .leases import Batch
 from .outcomes import UNCOMMITTED, Failed, fail, is_unknown_job
 from .prefetch import Prefetch
@@ -197,7 +196,7 @@ class Dispatcher:
         if not batch.lost.is_set():
             # The handler sees a lost lease, while the worker keeps the batch in order to fail it.
             batch.lost.set()
-            batch.lost = threading.Event()
+            batch.lost = Flag()
             self._timed_out[batch] = error
         if not waits:
             self._end_run(batch, error)

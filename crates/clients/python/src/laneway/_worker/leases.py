@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
 
 from .._errors import LanewayError
-from .._message import Message
+from .._message import Flag, Message
 from .._transport import backoff
 from .source import Source
 
@@ -30,7 +29,7 @@ class Batch:
     lane: str | None
     # Those without an outcome, in order. The first may be running.
     messages: deque[Message] = field(default_factory=deque)
-    lost: threading.Event = field(default_factory=threading.Event)
+    lost: Flag = field(default_factory=Flag)
     received: float = field(default_factory=lambda: monotonic())
     started: float = 0.0
     # A prefetched job goes back at this time.
@@ -70,7 +69,10 @@ class Lease:
         self._loop = asyncio.get_running_loop()
         # The request may have been late instead, so one renewal gets its chance.
         self._expiry = self._loop.call_later(max(seconds - age, seconds / 3), self._expire)
-        self._renewal = asyncio.create_task(self._renew())
+        # Most leases end before their first renewal, and so need no task.
+        self._renewal: asyncio.Handle | asyncio.Task[None] = self._loop.call_at(
+            self._due(), self._start_renewals
+        )
 
     def holds(self, message: Message) -> bool:
         return message in self._messages
@@ -101,11 +103,17 @@ class Lease:
             if not message._outlasts_outage:
                 self._lose(message)
 
+    def _due(self) -> float:
+        """It counts from the start of the lease, because the loop may have been blocked since."""
+        return self._expiry.when() - self._seconds + min(self._seconds / 3, _INTERVAL_MAX)
+
+    def _start_renewals(self) -> None:
+        self._renewal = asyncio.create_task(self._renew())
+
     async def _renew(self) -> None:
-        failures, interval = 0, min(self._seconds / 3, _INTERVAL_MAX)
+        failures = 0
         while self._messages:
-            # It counts from the start of the lease, because the loop may have been blocked since.
-            due = self._expiry.when() - self._seconds + interval - self._loop.time()
+            due = self._due() - self._loop.time()
             await asyncio.sleep(min(backoff(failures), self._seconds / 6) if failures else due)
             messages, started = list(self._messages), self._loop.time()
             try:
