@@ -90,7 +90,7 @@ def test_private_ca_and_api_key(tmp_path, name):
     with subprocess.Popen(command, env=environment) as broker:
         try:
             with laneway.Client(address, token=token, ca_file=ca_file) as client:
-                assert not client.lane_queue(name).send(1).duplicate
+                assert not any(client.lane_queue(name).send(n).duplicate for n in range(3))
             with laneway.Client(address, ca_file=ca_file) as client, pytest.raises(laneway.AuthError):
                 client.lane_queue(name).send(1)
             with (

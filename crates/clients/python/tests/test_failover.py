@@ -296,7 +296,7 @@ def test_refusals_do_not_displace_a_lost_receive():
 
 def test_celery_does_not_reuse_a_connection_that_was_idle_for_long(nodes, site, monkeypatch):
     site.task("echo").delay(1)
-    monkeypatch.setattr("laneway.celery._shortcut.IDLE_SECONDS_MAX", 0)
+    monkeypatch.setattr("laneway._blocking.IDLE_SECONDS_MAX", 0)
     before = sum(node.connections for node in nodes)
     site.task("echo").delay(2)
     assert sum(node.connections for node in nodes) > before

@@ -62,6 +62,27 @@ if {earlier}:
     assert client.lane_queue(name).info()["totals"]["total"] == earlier + 2
 
 
+@pytest.mark.parametrize("earlier", [0, 1])
+def test_an_atexit_function_can_send_a_celery_task(url, client, name, earlier):
+    program = f"""
+import atexit, threading, celery, laneway.celery
+app = celery.Celery(broker={url.replace("http", "laneway")!r}, backend={url.replace("http", "laneway")!r})
+app.conf.task_default_queue = {name!r}
+task = app.signature("task")
+
+def refuse(thread):
+    raise RuntimeError("can't create new thread at interpreter shutdown")
+
+atexit.register(task.delay)
+# As Python 3.12 does.
+atexit.register(setattr, threading.Thread, "start", refuse)
+if {earlier}:
+    task.delay()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT)
+    assert client.message_queue(name).info()["approximate"]["visible"] == earlier + 1
+
+
 def test_the_thread_sleeps_between_calls_in_the_master_of_uwsgi(url, name, monkeypatch):
     uwsgi = SimpleNamespace(has_threads=0, worker_id=lambda: 0, mule_id=lambda: 0)
     monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)

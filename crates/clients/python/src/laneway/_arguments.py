@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 from inspect import Parameter
 from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any, cast, get_type_hints
 
 import msgspec
 
@@ -56,6 +56,12 @@ def _custom(kind: Any, value: object) -> object:
 
 def _convert(value: object, kind: Any) -> Any:
     return value if kind is Any else msgspec.convert(value, kind, dec_hook=_custom, str_keys=True)
+
+
+def _arrives_as_it_is(value: object, kind: object) -> bool:
+    """Spares the commonest arguments a round trip through JSON."""
+    is_simple = value.isascii() if type(value) is str else type(value) is int and value.bit_length() < 64
+    return is_simple and (kind is type(value) or kind is Any)
 
 
 def _reject_bytes_for_text(name: str, value: object, kind: Any) -> None:
@@ -125,6 +131,7 @@ class Signature:
         self._signature = signature.replace(parameters=list(self._parameters.values()))
         others = (each.name for each in self._parameters.values() if each.kind is Parameter.VAR_KEYWORD)
         self._others = next(others, "")
+        self._positional = [each.name for each in parameters if each.kind is Parameter.POSITIONAL_OR_KEYWORD]
         self.required = [
             each.name
             for each in self._parameters.values()
@@ -163,8 +170,9 @@ class Signature:
     def encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, Any]:
         """The arguments as JSON values. Raises `TypeError` if a worker would reject or misread them."""
         try:
-            given = dict(self._signature.bind(*args, **kwargs).arguments)
-            given.update(given.pop(self._others, {}))
+            given = self._bind(args, kwargs)
+            if all(map(_arrives_as_it_is, given.values(), map(self.types.get, given))):
+                return given
             values: dict[str, Any] = json.loads(_dumps(given).encode())
             for name, arrived in self._check(values).items():
                 parameter = name if name in self.types else self._others
@@ -178,6 +186,14 @@ class Signature:
             )
             raise TypeError(f"invalid arguments for the job {self._name!r}: {error}{hint}") from None
         return values
+
+    def _bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
+        given = dict(zip(self._positional, args, strict=False), **kwargs)
+        # `bind` is slow, and would change nothing if each parameter is given once and in order.
+        if self._others or len(given) != len(args) + len(kwargs) or list(given) != list(self._parameters):
+            given = dict(self._signature.bind(*args, **kwargs).arguments)
+            given.update(cast(Any, given.pop(self._others, {})))
+        return given
 
     def decode(self, body: str) -> dict[str, Any]:
         try:

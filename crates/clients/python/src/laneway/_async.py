@@ -20,9 +20,9 @@ from . import (
     _json,
     _lookup,
     _middleware,
-    _tracing,
     _workflows,
 )
+from ._blocking import BlockingTransport
 from ._errors import LanewayError, NotFoundError
 from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
 from ._job_queues import RETENTION_MAX
@@ -42,8 +42,9 @@ from ._send import (
     LaneSendOptions,
     MessageSendOptions,
     check_names,
+    encode_message,
+    encode_push,
     message_item,
-    push_item,
 )
 from ._signals import stop_on_signals
 from ._tasks import AsyncHandler, start_as_task
@@ -139,17 +140,17 @@ class AsyncClient:
         timeout: float | timedelta = 10,
         delivery_timeout: float | timedelta = 60,
     ) -> None:
-        self._set_up(Settings(urls, token, ca_file, timeout, delivery_timeout))
+        self._set_up(Transport(Settings(urls, token, ca_file, timeout, delivery_timeout)))
         self._transport.is_in_caller = True
 
     @classmethod
-    def _of(cls, settings: Settings) -> AsyncClient:
+    def _of(cls, settings: Settings, loop: asyncio.AbstractEventLoop | None = None) -> AsyncClient:
         client = cls.__new__(cls)
-        client._set_up(settings)
+        client._set_up(BlockingTransport(settings, loop) if loop else Transport(settings))
         return client
 
-    def _set_up(self, settings: Settings) -> None:
-        self._settings, self._transport = settings, Transport(settings)
+    def _set_up(self, transport: Transport) -> None:
+        self._settings, self._transport = transport.settings, transport
         self._buffer = Buffer()
         self._producers: dict[tuple[type[Producer], str], Producer] = {}
         self._workers: set[AsyncWorker] = set()
@@ -279,6 +280,9 @@ class AsyncClient:
         try:
             for worker in workers:
                 await worker._stopped.wait()
+            self._buffer.allows_direct = False
+            for producer in self._producers.values():
+                producer.adopt()
             await self._buffer.close()
         finally:
             for producer in list(self._producers.values()):
@@ -348,11 +352,8 @@ class AsyncLaneQueue(BaseLaneQueue):
     async def _submit(
         self, data: object, options: LaneSendOptions, attributes: Mapping[str, str] | None
     ) -> asyncio.Future[Sent]:
-        item = push_item(self.name, data, options)
-        if attributes:
-            item["headers"] = dict(attributes)
         producer = self._client._producer(LaneProducer, self.name)
-        return await producer.submit(_json.encode(item), item["partition"], _tracing.traceparent())
+        return await producer.submit(*encode_push(self.name, data, options, attributes))
 
     async def work(
         self, handler: AsyncHandler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
@@ -523,9 +524,7 @@ class AsyncMessageQueue(BaseMessageQueue):
         return await _middleware.send_async(chain, self.name, data, options.get("attributes"), submit)
 
     async def _submit(self, item: Mapping[str, Any]) -> asyncio.Future[Sent]:
-        # Sends with one unique key stay in order, so that the last one replaces the others.
-        lane = item.get("uniqueKey") or item.get("groupId")
-        return await self._client._producer(MessageProducer, self.name).submit(_json.encode(item), lane, None)
+        return await self._client._producer(MessageProducer, self.name).submit(*encode_message(item))
 
     async def cancel(self, id: str) -> bool:
         """Deletes a waiting message. False if it is gone. One that a worker holds fails with `in_flight`."""

@@ -87,6 +87,15 @@ class JobError(LanewayError):
     """The error of its last failed attempt."""
 
 
+class SendManyError(LanewayError):
+    """Some jobs of a `send_many` have failed. Those beyond the end of `handles` were not read."""
+
+    handles: list[Any]
+    """The handle of each job in order, or `None` if it has failed."""
+    errors: dict[int, Exception]
+    """By index, what `send` would have raised."""
+
+
 class JobCancelled(BaseException):
     """Ends a job that was cancelled, timed out or lost its lease. `except Exception` does not catch it."""
 

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, c
 
 from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
-from ._errors import DeadLetter, JobCancelled, Postpone, RetryAfter, Sleep
-from ._message import Message, OnTimeout
+from ._bulk import Bulk, Calls
+from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
+from ._message import Message, OnTimeout, Sent
 from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
 from ._worker import check_on_timeout
@@ -293,6 +294,15 @@ class Declared(Generic[P]):
     def _handle_of(self, id: str, is_in_outbox: bool = False) -> Any:
         raise NotImplementedError
 
+    def _handle_of_sent(self, sent: Sent) -> Any:
+        if not sent.job_id:
+            raise LanewayError(
+                f"the job duplicates the message {sent.id}, which keeps no result", "duplicate"
+            )
+        handle = self._handle_of(sent.job_id)
+        handle.duplicate = sent.duplicate
+        return handle
+
     def _run_here(self, job: object, /, *args: object, **kwargs: object) -> Any:
         if not self._has_handler:
             raise TypeError(f"the job {self.name!r} is only declared here, so it can only be sent")
@@ -350,14 +360,30 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
         call, client = self.call(*args, **kwargs), self._client
 
         async def send(attributes: Mapping[str, str] | None) -> AsyncJobHandle[R]:
-            id, duplicate = await _workflows.send(client, call, attributes)
-            return AsyncJobHandle(client._transport, id, duplicate, self._signature.result)
+            sent = await _workflows.send(client, call, call._kept_item(attributes))
+            return cast("AsyncJobHandle[R]", self._handle_of_sent(sent))
 
         handle = await _middleware.send_async(
             client._middleware, self.queue, call.arguments, call._attributes(), send
         )
         await client._transport.run_test_jobs()
         return handle
+
+    async def send_many(self, calls: Calls, /) -> list[AsyncJobHandle[R]]:
+        """Sends a job for each dict of arguments or `call`, and returns their handles once all are durable.
+
+        It reads up to 1,000 at a time. If any fails, `SendManyError` says which.
+        """
+        bulk, chain = Bulk(self, calls), self._client._middleware
+        while bulk.has_more:
+            for item in bulk.read_page():
+                try:
+                    await _middleware.prepare_async(chain, [item])
+                except Exception as error:
+                    bulk.reject(error)
+            await bulk.send_page(self._client)
+            await self._client._transport.run_test_jobs()
+        return bulk.handles()
 
     def _handle_of(self, id: str, is_in_outbox: bool = False) -> AsyncJobHandle[R]:
         handle = AsyncJobHandle(self._client._transport, id, False, self._signature.result)

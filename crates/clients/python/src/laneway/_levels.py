@@ -38,11 +38,22 @@ class JobSupport:
             return dict(retries)
         started = monotonic()
         async with self._turn:
-            if retries and not self._can_dead_letter and started - self._read_at > _MEMORY_SECONDS:
+            if self._must_read(retries, started):
                 # Otherwise each waiting send would add a delivery timeout.
                 if self._failed_at >= started:
                     raise self._error
                 await self.read()
+        return self._supported(retries)
+
+    def known(self, retries: Mapping[str, Any]) -> dict[str, Any] | None:
+        """Like `accepted`, for any thread. `None` if that would wait."""
+        must_wait = self._turn.locked() or self._must_read(retries, monotonic())
+        return None if must_wait else self._supported(retries)
+
+    def _must_read(self, retries: Mapping[str, Any], now: float) -> bool:
+        return bool(retries) and not self._can_dead_letter and now - self._read_at > _MEMORY_SECONDS
+
+    def _supported(self, retries: Mapping[str, Any]) -> dict[str, Any]:
         if not self.has_level_5:
             return {}
         # Without a dead-letter queue a job keeps retrying, so no worker may take an attempt for its last.

@@ -1,4 +1,4 @@
-"""Chooses the node for each request. Both HTTP clients, aiohttp and Celery's blocking one, report to it.
+"""Chooses the node for each request. Both HTTP clients, aiohttp and the blocking one, report to it.
 
 A client stays with a node until that fails. If a response is late, the node is probed, and its requests are
 aborted only if another node does better in its own probe. So a slow cluster gets no repeated work, and a

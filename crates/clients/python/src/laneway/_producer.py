@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import threading
 from abc import ABC, abstractmethod
 from collections import defaultdict, deque
 from collections.abc import Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from . import _errors
-from ._errors import InvalidRequestError, LanewayError
+from ._blocking import BlockingTransport
+from ._errors import InvalidRequestError, LanewayError, UnavailableError
 from ._message import Sent
 from ._nodes import Node
 from ._routing import Router
@@ -40,6 +43,13 @@ _LIGHT_ATTEMPTS_MAX = 8
 _LIGHT_MESSAGES = 32
 _LIGHT_INTERVAL = 0.005
 
+# A proxy may refuse a larger message before it has read all of it, which only aiohttp notices.
+_DIRECT_BYTES_MAX = 64 << 10
+# The loop waits no longer for a caller's own attempt: a signal handler there may be waiting for the loop.
+_DIRECT_SECONDS_MAX = 1.0
+
+_Results = Sequence[Sent | LanewayError]
+
 
 class Buffer:
     """Bounds the sends of one client that have no result yet."""
@@ -47,6 +57,7 @@ class Buffer:
     def __init__(self) -> None:
         self._messages = self._bytes = 0
         self._is_closed = False
+        self.allows_direct = True
         # The lock is fair, so sends that wait for room keep their order.
         self._turn = asyncio.Lock()
         self._freed = asyncio.Event()
@@ -59,8 +70,11 @@ class Buffer:
                 self._messages and self._bytes + size > BUFFER_BYTES_MAX
             ):
                 await self._wait()
-            self._messages += 1
-            self._bytes += size
+            self.add(size)
+
+    def add(self, size: int) -> None:
+        self._messages += 1
+        self._bytes += size
 
     def free(self, size: int) -> None:
         self._messages -= 1
@@ -85,7 +99,7 @@ class _Send:
     lane: str | None
     traceparent: str | None
     deadline: float
-    future: asyncio.Future[Sent]
+    future: asyncio.Future[Sent] | Future[Sent]
     is_finished: bool = False
     may_be_stored: bool = False
 
@@ -96,6 +110,18 @@ class _Request:
     retries: Retries
     # The first attempt chooses it.
     id: str = ""
+    direct: _Direct | None = None
+
+
+@dataclass(slots=True)
+class _Direct:
+    """A send whose caller makes the first attempt in its own thread."""
+
+    send: _Send
+    node: Node
+    request_id: str
+    # `None` if nothing was applied.
+    outcome: Future[_Results | LanewayError | None]
 
 
 @dataclass(slots=True)
@@ -128,24 +154,107 @@ class Producer(ABC):
         self._destinations: defaultdict[Node | None, _Destination] = defaultdict(_Destination)
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_flush_scheduled = False
+        self._direct: _Direct | None = None
+        # A direct send begins only while there is no other, and later ones of its lane queue up behind it.
+        self._lock = threading.RLock()
 
     async def submit(self, item: bytes, lane: str | None, traceparent: str | None) -> asyncio.Future[Sent]:
         self._transport.check_usable()
         await self._buffer.reserve(len(item))
         deadline = monotonic() + self._transport.settings.delivery_timeout
-        send = _Send(item, lane, traceparent, deadline, asyncio.get_running_loop().create_future())
-        if lane in self._lanes:
-            self._lanes[lane].append(send)
-        else:
-            self._lanes[lane] = deque([send])
-            self._make_ready(lane)
-        return send.future
+        future: asyncio.Future[Sent] = asyncio.get_running_loop().create_future()
+        send = _Send(item, lane, traceparent, deadline, future)
+        with self._lock:
+            if lane is not None and self._direct and self._direct.send.lane == lane:
+                self.adopt()
+            if lane in self._lanes:
+                self._lanes[lane].append(send)
+            else:
+                self._lanes[lane] = deque([send])
+                self._make_ready(lane)
+        return future
+
+    def send_here(self, item: bytes, lane: str | None, traceparent: str | None) -> Sent | None:
+        """Blocks the caller's thread. `None` if it must `submit` instead, as when it can share a request."""
+        transport = self._transport
+        if self._is_busy or len(item) > _DIRECT_BYTES_MAX or (lane is not None and self.router.is_due):
+            return None
+        node = transport.nodes.pick(self.router.leader(lane) or self._sticky.node)
+        if not isinstance(transport, BlockingTransport) or not transport.can_skip_loop(node):
+            return None
+        send = _Send(item, lane, traceparent, monotonic() + transport.settings.delivery_timeout, Future())
+        direct = _Direct(send, node, self._sticky.new_key(node), Future())
+        outcome: _Results | LanewayError | None = None
+        response = None
+        try:
+            with self._lock:
+                if self._is_busy:
+                    return None
+                self._direct = direct
+            response = transport.request_here(*self._encode(item, direct.request_id, traceparent), node=node)
+            outcome = None if response is None else self._decode(node, response)
+            if outcome and isinstance(sent := outcome[0], Sent):
+                with self._lock:
+                    if self._direct is direct:
+                        self._direct = None
+                return sent
+        except LanewayError as error:
+            outcome = error
+        except BaseException as error:
+            # After an alarm or `KeyboardInterrupt` the send goes on, at another node in case this one hangs.
+            outcome = UnavailableError("no valid response", "connection", None, True)
+            transport.nodes.demote(node)
+            # The retry reports a response of another server.
+            if response is None or not isinstance(error, (AttributeError, LookupError, TypeError)):
+                raise
+        finally:
+            with self._lock:
+                if self._direct is direct:
+                    transport.loop.call_soon_threadsafe(self.adopt, context=contextvars.Context())
+            direct.outcome.set_result(outcome)
+        return send.future.result()
+
+    @property
+    def _is_busy(self) -> bool:
+        return bool(self._direct or self._lanes or self._tasks or not self._buffer.allows_direct)
+
+    def adopt(self) -> None:
+        """Makes the direct send an ordinary request, which holds its lane and is retried."""
+        with self._lock:
+            direct, self._direct = self._direct, None
+            if direct:
+                self._buffer.add(len(direct.send.item))
+                if direct.send.lane is not None:
+                    self._lanes[direct.send.lane] = deque()
+                request = self._request([direct.send])
+                request.id, request.direct = direct.request_id, direct
+                self._start(direct.node, request)
 
     @abstractmethod
-    async def _post(
-        self, node: Node, items: bytes, request_id: str, traceparent: str | None
-    ) -> Sequence[Sent | LanewayError]:
-        """Makes one attempt, and returns a result for each item."""
+    def _encode(self, items: bytes, id: str, traceparent: str | None) -> tuple[str, bytes, dict[str, str]]:
+        """A request's path, body and headers."""
+
+    @abstractmethod
+    def _decode(self, node: Node, response: Any) -> _Results:
+        """A result for each item."""
+
+    async def _post(self, node: Node, request: _Request) -> _Results:
+        direct, request.direct = request.direct, None
+        if direct:
+            await asyncio.wait([asyncio.wrap_future(direct.outcome)], timeout=_DIRECT_SECONDS_MAX)
+            if not direct.outcome.done():
+                direct.send.may_be_stored = True
+            elif isinstance(outcome := direct.outcome.result(), LanewayError):
+                raise outcome
+            elif outcome:
+                return outcome
+        items = b",".join([send.item for send in request.sends])
+        path, body, headers = self._encode(items, request.id, request.sends[0].traceparent)
+        seconds = self._transport.settings.attempt_timeout
+        response = await self._transport.request(
+            "POST", path, body, node=node, headers=headers, seconds=seconds
+        )
+        return self._decode(node, response)
 
     def _make_ready(self, lane: str | None) -> None:
         if self._lanes[lane]:
@@ -164,14 +273,17 @@ class Producer(ABC):
         self._is_flush_scheduled = False
         for node, destination in list(self._destinations.items()):
             while destination.ready and destination.requests < _REQUESTS_MAX and self._is_due(destination):
-                sends = self._take(destination.ready)
-                destination.first_attempts += 1
-                destination.messages += len(sends)
-                destination.requests += 1
-                destination.started_at = monotonic()
-                task = asyncio.create_task(self._run(node, destination, sends))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+                self._start(node, self._request(self._take(destination.ready)))
+
+    def _start(self, node: Node | None, request: _Request) -> None:
+        destination = self._destinations[node]
+        destination.first_attempts += 1
+        destination.messages += len(request.sends)
+        destination.requests += 1
+        destination.started_at = monotonic()
+        task = asyncio.create_task(self._run(node, destination, request))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def _is_due(self, destination: _Destination) -> bool:
         """Whether a request may start. If only the interval prevents that, it schedules a flush."""
@@ -208,11 +320,11 @@ class Producer(ABC):
                 self._make_ready(lane)
         return sends
 
-    async def _run(self, node: Node | None, destination: _Destination, sends: list[_Send]) -> None:
+    async def _run(self, node: Node | None, destination: _Destination, request: _Request) -> None:
+        sends = request.sends
         lanes = dict.fromkeys(send.lane for send in sends if send.lane is not None)
         if lanes:
             self.router.refresh_if_due()
-        request = self._request(sends)
         try:
             try:
                 await self._attempt(node or self._sticky.node, request)
@@ -243,10 +355,12 @@ class Producer(ABC):
 
     async def _attempt(self, preferred: Node | None, request: _Request) -> None:
         sends = request.sends
-        node, items = self._transport.nodes.pick(preferred), b",".join(send.item for send in sends)
+        node = self._transport.nodes.pick(preferred)
+        if (direct := request.direct) and direct.outcome.done() and direct.outcome.result():
+            node = direct.node
         request.id = request.id or self._sticky.new_key(node)
         try:
-            results = await self._post(node, items, request.id, sends[0].traceparent)
+            results = await self._post(node, request)
         except LanewayError as error:
             self._sticky.on_failure()
             if error.status == 400 or error.code == "name_too_long":
@@ -302,26 +416,19 @@ class LaneProducer(Producer):
     _kind = "lane"
     _messages_max = 1000
 
-    async def _post(
-        self, node: Node, items: bytes, request_id: str, traceparent: str | None
-    ) -> Sequence[Sent | LanewayError]:
+    def _encode(self, items: bytes, id: str, traceparent: str | None) -> tuple[str, bytes, dict[str, str]]:
         # The items' transaction ids protect a retry too, but not in a queue whose dedup window is 0.
-        headers = {"x-laneway-request-id": request_id}
+        headers = {"x-laneway-request-id": id}
         if traceparent:
             headers["traceparent"] = traceparent
-        results: list[wire.PushResult] = await self._transport.request(
-            "POST",
-            "/api/v1/push",
-            b'{"items":[%b]}' % items,
-            node=node,
-            headers=headers,
-            seconds=self._transport.settings.attempt_timeout,
-        )
+        return "/api/v1/push", b'{"items":[%b]}' % items, headers
+
+    def _decode(self, node: Node, response: list[wire.PushResult]) -> _Results:
         return [
             _errors.of_item(result.get("code") or "unknown", result.get("error") or "rejected")
             if result["status"] == "error"
             else Sent(result["message_id"], result["status"] == "duplicate")
-            for result in results
+            for result in response
         ]
 
 
@@ -330,18 +437,12 @@ class MessageProducer(Producer):
     _collection = "queues"
     _messages_max = 100
 
-    async def _post(
-        self, node: Node, items: bytes, request_id: str, traceparent: str | None
-    ) -> Sequence[Sent | LanewayError]:
+    def _encode(self, items: bytes, id: str, traceparent: str | None) -> tuple[str, bytes, dict[str, str]]:
         # The key alone protects a retry. A generated `dedupId` would turn off deduplication by content.
-        response: wire.SendResponse = await self._transport.request(
-            "POST",
-            f"/v1/{self._collection}/{escape(self._queue)}/messages",
-            b'{"messages":[%b]}' % items,
-            node=node,
-            headers=send_headers(request_id),
-            seconds=self._transport.settings.attempt_timeout,
-        )
+        path = f"/v1/{self._collection}/{escape(self._queue)}/messages"
+        return path, b'{"messages":[%b]}' % items, send_headers(id)
+
+    def _decode(self, node: Node, response: wire.SendResponse) -> _Results:
         self._sticky.on_response(node, response.get("keyPrefix"), len(response["messages"]))
         return [
             _errors.of_detail(error)

@@ -43,9 +43,13 @@ class Router:
         except IndexError:
             return None
 
+    @property
+    def is_due(self) -> bool:
+        return self._is_routed and not self._transport.nodes.one_address and monotonic() >= self._refresh_at
+
     def refresh_if_due(self) -> None:
         """Asks every node in the background, which also tells which node is behind which URL."""
-        if self._is_routed and not self._transport.nodes.one_address and monotonic() >= self._refresh_at:
+        if self.is_due:
             self._refresh_at = monotonic() + _REFRESH_SECONDS
             for node in self._transport.nodes.all:
                 if node.is_up and (node not in self._refreshes or self._refreshes[node].done()):

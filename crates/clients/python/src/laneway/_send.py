@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Literal, TypedDict, cast
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 from uuid import UUID
 
 from . import _durations, _jobs, _json, _retries, _tracing
@@ -16,6 +16,9 @@ if TYPE_CHECKING:
     from . import _wire as wire
 
 _LANE_DEFAULT = "Default"
+
+# What a producer takes: the item, its lane and its `traceparent`.
+Encoded = tuple[bytes, str | None, str | None]
 
 
 class BaseLaneQueue:
@@ -101,6 +104,20 @@ def message_item(data: object, options: MessageSendOptions) -> wire.SendMessage:
             raise ValueError("job_id cannot be combined with unique_key or dedup_id")
         item["jobId"] = _uuid_text(job_id)
     return cast("wire.SendMessage", {**item, **due, **_retries.encode(options)})
+
+
+def encode_push(
+    queue: str, data: object, options: LaneSendOptions, attributes: Mapping[str, str] | None
+) -> Encoded:
+    item = push_item(queue, data, options)
+    if attributes:
+        item["headers"] = dict(attributes)
+    return _json.encode(item), item["partition"], _tracing.traceparent()
+
+
+def encode_message(item: Mapping[str, Any]) -> Encoded:
+    # Sends with one unique key stay in order, so that the last one replaces the others.
+    return _json.encode(item), item.get("uniqueKey") or item.get("groupId"), None
 
 
 def _uuid_text(id: str | UUID) -> str:

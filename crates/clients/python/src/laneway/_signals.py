@@ -81,7 +81,9 @@ def stop_on_signals(stop: Callable[[], object]) -> Iterator[None]:
 
 def is_from_signal_handler(error: BaseException, numbers: Iterable[int] = _SIGNALS) -> bool:
     """A signal handler runs, and raises, in the middle of whatever the main thread does."""
-    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in numbers]
+    # It may be a `partial`, or an object that can be called.
+    functions = [getattr(each, "func", each) for each in map(signal.getsignal, numbers) if callable(each)]
+    handlers = [getattr(code, "__code__", None) for each in functions for code in (each, type(each).__call__)]
     return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))
 
 

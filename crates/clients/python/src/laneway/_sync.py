@@ -1,4 +1,4 @@
-"""The blocking client. It has no logic of its own, and runs the asyncio client in a background thread."""
+"""The blocking client. It runs the asyncio client in a background thread."""
 
 from __future__ import annotations
 
@@ -28,12 +28,23 @@ from ._job_worker import JobRunner
 from ._jobs import Rate
 from ._message import FailedMessage, Sent
 from ._middleware import Middleware
+from ._producer import LaneProducer, MessageProducer, Producer
 from ._request import Request
-from ._send import BaseLaneQueue, BaseMessageQueue, LaneSendOptions, MessageSendOptions, check_names
+from ._send import (
+    BaseLaneQueue,
+    BaseMessageQueue,
+    Encoded,
+    LaneSendOptions,
+    MessageSendOptions,
+    check_names,
+    encode_message,
+    encode_push,
+    message_item,
+)
 from ._signals import stop_on_signals
 from ._sync_jobs import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Kv, Lock, Schedule, Timers, Topic
-from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler, run_here
+from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler, is_at_exit, run_here
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed, run_test_jobs
 from ._worker import WorkerOptions, check_concurrency
@@ -75,7 +86,7 @@ class Client:
     A client uses at most 128 connections for calls such as `status` and `kv.get`, and 64 for waits such as
     `result`. Further waits take turns to poll, at most 1,600 times a second together, which costs CPU and can
     notice an end late. Sends, transactions, workers, the renewals of locks and `client.call` never wait for
-    those connections.
+    those connections. Up to 16 more serve the sends and waits that stay on their caller's thread.
     """
 
     _is_async = False
@@ -300,9 +311,10 @@ class Client:
             if self._is_closed:
                 raise closed()
             if pid not in self._backends:
-                self._backends[pid] = LoopThread(), AsyncClient._of(self._settings)
+                thread = LoopThread()
+                self._backends[pid] = thread, AsyncClient._of(self._settings, thread.loop)
                 atexit.register(self._close_at_exit)
-                self._closes_at_exit = not _is_at_exit()
+                self._closes_at_exit = not is_at_exit()
                 if multiprocessing.parent_process():
                     threading.Thread(target=self._close_last, name=_CLOSER, daemon=False).start()
             return self._backends[pid]
@@ -329,11 +341,22 @@ class Client:
             thread, client = self._backend()
         except RuntimeError:
             # Python 3.12 starts no thread at exit.
-            if not _is_at_exit():
+            if not is_at_exit():
                 raise
             self._exit_client = AsyncClient._of(self._settings)
             return self._run(call)
         return thread.run(call(client))
+
+    def _running(self) -> AsyncClient | None:
+        backend = self._backends.get(os.getpid())
+        return backend[1] if backend else None
+
+    def _send(self, kind: type[Producer], queue: str, encoded: Encoded) -> Sent:
+        async def send(client: AsyncClient) -> Sent:
+            return await (await client._producer(kind, queue).submit(*encoded))
+
+        producer = running._producers.get((kind, queue)) if (running := self._running()) else None
+        return (producer.send_here(*encoded) if producer else None) or self._run(send)
 
     def _submit(
         self, queue: str, call: Callable[[AsyncClient], Awaitable[asyncio.Future[Sent]]]
@@ -357,11 +380,6 @@ class Client:
         if not self._closes_at_exit:
             result.exception()
         return result
-
-
-def _is_at_exit() -> bool:
-    main = threading.main_thread()
-    return threading.current_thread() is main and not main.is_alive()
 
 
 async def _call_and_close(client: AsyncClient, call: Callable[[AsyncClient], Awaitable[T]]) -> T:
@@ -499,16 +517,12 @@ class LaneQueue(BaseLaneQueue):
         ```
         """
 
-        async def send(client: AsyncClient, attributes: Mapping[str, str] | None) -> Sent:
-            return await (await client.lane_queue(self.name)._submit(data, options, attributes))
+        def send(attributes: Mapping[str, str] | None) -> Sent:
+            return self._client._send(
+                LaneProducer, self.name, encode_push(self.name, data, options, attributes)
+            )
 
-        sent = _middleware.send(
-            self._client._middleware,
-            self.name,
-            data,
-            None,
-            lambda each: self._client._run(lambda via: send(via, each)),
-        )
+        sent = _middleware.send(self._client._middleware, self.name, data, None, send)
         run_test_jobs()
         return sent
 
@@ -694,7 +708,7 @@ class MessageQueue(BaseMessageQueue):
 
         def send(attributes: Mapping[str, str] | None) -> Sent:
             options["attributes"] = attributes
-            return self._client._run(lambda client: client.message_queue(self.name).send(data, **options))
+            return self._client._send(MessageProducer, self.name, encode_message(message_item(data, options)))
 
         sent = _middleware.send(self._client._middleware, self.name, data, options.get("attributes"), send)
         run_test_jobs()

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextlib import suppress
 from datetime import timedelta
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 from . import _django, _middleware, _workflows
+from ._bulk import Bulk, Calls
+from ._errors import NotFoundError
 from ._job_functions import BaseJob, Declared, Report, step_jobs
-from ._message import Message
+from ._message import Message, Sent
+from ._producer import MessageProducer
+from ._send import encode_message
 from ._threads import run_async_job
 from ._transport import Transport, run_test_jobs
 from ._workflows import JobCall, JobState, Plan, WorkflowOptions
@@ -46,11 +52,16 @@ class JobHandle(Generic[R]):
 
         async def wait(client: AsyncClient) -> Any:
             handle = client.job(self.id)
-            handle._is_in_outbox = self._is_in_outbox
-            return await handle.result(timeout)
+            left = await handle._wait_for_relay(timeout) if self._is_in_outbox else timeout
+            return handle._result_of(await handle._wait(left, started))
 
         run_test_jobs(is_waiting=True)
-        result = self._client._run(wait)
+        running = None if self._is_in_outbox else self._client._running()
+        started = monotonic() if running else None
+        if running and (job := (handle := running.job(self.id))._wait_here(timeout)):
+            result = handle._result_of(job)
+        else:
+            result = self._client._run(wait)
         return self._convert(result) if self._convert else cast(R, result)
 
     def cancel(self) -> bool:
@@ -163,6 +174,22 @@ class JobFunction(Declared[P], Generic[P, R]):
         """Returns when the job is durable. Creates the queue if it is missing."""
         return self._send(self.call(*args, **kwargs))
 
+    def send_many(self, calls: Calls, /) -> list[JobHandle[R]]:
+        """Sends a job for each dict of arguments or `call`, and returns their handles once all are durable.
+
+        It reads up to 1,000 at a time. If any fails, `SendManyError` says which.
+        """
+        bulk, chain = Bulk(self, calls), self._client._middleware
+        while bulk.has_more:
+            for item in bulk.read_page():
+                try:
+                    _middleware.prepare(chain, [item])
+                except Exception as error:
+                    bulk.reject(error)
+            self._client._run(bulk.send_page)
+            run_test_jobs()
+        return bulk.handles()
+
     def send_atomic(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Writes the job to the outbox in Django's current transaction, so it is sent only if that commits.
 
@@ -172,14 +199,22 @@ class JobFunction(Declared[P], Generic[P, R]):
 
     def _send(self, call: JobCall) -> JobHandle[R]:
         def send(attributes: Mapping[str, str] | None) -> JobHandle[R]:
-            id, duplicate = self._client._run(lambda client: _workflows.send(client, call, attributes))
-            return JobHandle(self._client, id, duplicate, self._signature.result)
+            return cast("JobHandle[R]", self._handle_of_sent(self._store(call, call._kept_item(attributes))))
 
         handle = _middleware.send(
             self._client._middleware, self.queue, call.arguments, call._attributes(), send
         )
         run_test_jobs()
         return handle
+
+    def _store(self, call: JobCall, item: dict[str, Any]) -> Sent:
+        running = None if Transport.stand_in else self._client._running()
+        support = running._job_supports.get(call.queue) if running else None
+        if support and (retries := support.known(call._retries())) is not None:
+            # The event loop creates a missing queue.
+            with suppress(NotFoundError):
+                return self._client._send(MessageProducer, call.queue, encode_message(retries | item))
+        return self._client._run(lambda client: _workflows.send(client, call, item))
 
     def _handle_of(self, id: str, is_in_outbox: bool = False) -> JobHandle[R]:
         handle: JobHandle[R] = JobHandle(self._client, id, False, self._signature.result)

@@ -82,8 +82,14 @@ class _Call(Generic[T]):
         return self._task.result()
 
 
+def is_at_exit() -> bool:
+    main = threading.main_thread()
+    return threading.current_thread() is main and not main.is_alive()
+
+
 class LoopThread:
-    def __init__(self) -> None:
+    def __init__(self, works_at_exit: bool = False) -> None:
+        """Python 3.12 starts no thread at exit. If it `works_at_exit`, each call then runs the loop."""
         # Not epoll, whose state a forked child shares: its exit would unregister the parent's sockets.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
         self._parking = _uwsgi.ParkingSelector() if _uwsgi.is_master_without_threads() else None
@@ -92,8 +98,9 @@ class LoopThread:
         try:
             self._thread.start()
         except RuntimeError:
-            self.loop.close()
-            raise
+            if not (works_at_exit and is_at_exit()):
+                self.loop.close()
+                raise
         self._lock = threading.Lock()
         self._is_closed = False
 
@@ -103,6 +110,8 @@ class LoopThread:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Waits for the result. The coroutine sees the caller's context variables, and so its trace."""
+        if self._thread.ident is None:
+            return self.loop.run_until_complete(coroutine)
         if threading.current_thread() is self._thread:
             coroutine.close()
             raise RuntimeError("a future's callback cannot call the client, whose thread it would block")

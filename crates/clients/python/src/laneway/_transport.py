@@ -15,7 +15,7 @@ from contextlib import nullcontext
 from datetime import timedelta
 from functools import partial
 from time import monotonic
-from typing import Any, ClassVar, Protocol, TypeVar, cast
+from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar, cast
 from urllib.parse import quote, unquote
 
 import aiohttp
@@ -59,6 +59,7 @@ _NO_BROKER = "start a broker with `laneway dev`, or set LANEWAY_URL to the addre
 
 # An idle worker repeats these for ever, so HTTP instrumentation makes no spans of them.
 _UNTRACED_PATH = re.compile(r"/v1/queues/[^/]+/receive|/api/v1/pop/|/v1/routing")
+_UNRESERVED = re.compile(r"[\w.-]*", re.ASCII)
 _QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
 
 
@@ -105,7 +106,7 @@ async def in_halves(items: Sequence[T], send: Callable[[Sequence[T]], Awaitable[
 
 
 def escape(name: str) -> str:
-    return quote(name, safe="")
+    return name if type(name) is str and _UNRESERVED.fullmatch(name) else quote(name, safe="")
 
 
 def new_id() -> str:
@@ -188,6 +189,12 @@ class StandIn(Protocol):
         """Runs the jobs that were sent. Inside a job it does so only if that `is_waiting` for one."""
 
     async def run_jobs_async(self, is_waiting: bool) -> None: ...
+
+
+class Response(NamedTuple):
+    status: int
+    headers: Mapping[str, str]
+    content: bytes
 
 
 class _Cancellation:
@@ -308,36 +315,40 @@ class Transport:
         self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
             send = partial(_round_trip, pool, node)
-            response, content = await send(method, path, body, headers)
+            response = await send(method, path, body, headers)
             is_final = is_optional
-            if not is_final and _is_404_page(response, content) and await _proxy_replaces_404(send):
+            if not is_final and is_404_page(response) and await _proxy_replaces_404(send):
                 # The first page may have come from a reload that has just ended.
-                response, content = await send(method, path, body, headers)
+                response = await send(method, path, body, headers)
                 is_final = response.status == 404
-            status = response.status
+            status, _, content = response
             self._unreachable.clear()
             health = health_of(200 if status == also_ok else status, AVOID_HEADER in response.headers)
             if 200 <= status < 300:
                 node.endpoint.on_broker_response(response.headers)
             if 200 <= status < 300 or status == also_ok:
                 return None if status == 204 else content.decode() if is_text else _json.decode(content)
-            error = _error_of(node, response, content, is_final)
+            error = error_of(node, response, is_final)
         except (asyncio.CancelledError, aiohttp.ClientError, OSError, ValueError) as cause:
             is_cancelled = isinstance(cause, asyncio.CancelledError)
             if is_cancelled and not (cancellation.is_requested and cancellation.withdraw()):
                 raise
             if attempt.is_aborted:
                 error = UnavailableError(f"{node.url} went down before it responded", "timeout", None, True)
+            elif refusal := self._connect_error(node, pool, cause):
+                node.endpoint.renew()
+                error, health = refusal, Health.UNREACHABLE
             else:
-                error = self._explain(node, pool, cause, seconds)
-                if error.code != "connection":
-                    # The idle connections and the cached name may lead to the same node.
-                    node.endpoint.renew()
-                health = Health.FAILING if error.code == "connection" else Health.UNREACHABLE
+                error, health = self._no_response(node, cause, seconds)
         finally:
             cancellation.timer.cancel()
             self.nodes.end(attempt, health)
             pools.release(pool)
+        # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
+        raise self._on_error(error, attempt, path)
+
+    def _on_error(self, error: LanewayError, attempt: Attempt, path: str) -> LanewayError:
+        node, is_poll = attempt.node, attempt.is_poll
         if isinstance(error, NotFoundError) and (queue := _QUEUE_IN_PATH.search(path)):
             error = NotFoundError(f"queue {unquote(queue[1])!r}: {error}", error.code, error.status)
         if _errors.is_worth_retrying(error):
@@ -346,8 +357,7 @@ class Transport:
         error._fails_over = error.status != 429 and not node.is_up and self.nodes.pick().is_up
         is_cut = attempt.is_aborted or error.code in ("connection", "http_502", "http_504")
         error._is_cut_poll = is_poll and is_cut and monotonic() - attempt.started >= attempt.late_seconds
-        # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
-        raise error
+        return error
 
     async def _probe(self, node: Node) -> Health | None:
         url = URL(f"{node.url}/livez", encoded=True)
@@ -372,7 +382,7 @@ class Transport:
             self.nodes.one_address.on_silent_node()
         return health_of(response.status, AVOID_HEADER in response.headers)
 
-    def _explain(self, node: Node, pool: Pool, cause: BaseException, seconds: float) -> LanewayError:
+    def _connect_error(self, node: Node, pool: Pool, cause: BaseException) -> LanewayError | None:
         if isinstance(cause, aiohttp.ClientConnectorCertificateError):
             self.settings.trust.reload()
             if self.settings.trust.context is not pool.tls:
@@ -382,10 +392,16 @@ class Transport:
             return self._cannot_connect(node, cause.os_error)
         if isinstance(cause, aiohttp.ConnectionTimeoutError) or hasattr(cause, WHILE_CONNECTING):
             return self._cannot_connect(node, "timed out")
-        if isinstance(cause, (asyncio.CancelledError, asyncio.TimeoutError)):
-            return UnavailableError(f"{node.url} did not respond in {seconds:g} s", "timeout", None, True)
+        return None
+
+    def _no_response(self, node: Node, cause: BaseException, seconds: float) -> tuple[LanewayError, Health]:
+        if isinstance(cause, (asyncio.CancelledError, TimeoutError)):
+            # The idle connections and the cached name may lead to the same node.
+            node.endpoint.renew()
+            text = f"{node.url} did not respond in {seconds:g} s"
+            return UnavailableError(text, "timeout", None, True), Health.UNREACHABLE
         text = f"no valid response from {node.url}: {type(cause).__name__}"
-        return UnavailableError(text, "connection", None, True)
+        return UnavailableError(text, "connection", None, True), Health.FAILING
 
     def _cannot_connect(self, node: Node, cause: object) -> LanewayError:
         """Warns when the last node fails too, because retries would hide that until the delivery timeout."""
@@ -513,7 +529,7 @@ async def _round_trip(
     path: str,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
-) -> tuple[aiohttp.ClientResponse, bytes]:
+) -> Response:
     with _tracing.suppressed() if _UNTRACED_PATH.match(path) else nullcontext():
         async with pool.session.request(
             method,
@@ -522,36 +538,34 @@ async def _round_trip(
             headers=headers,
             allow_redirects=False,
         ) as response:
-            return response, await response.read()
+            return Response(response.status, response.headers, await response.read())
 
 
-async def _proxy_replaces_404(
-    send: Callable[[str, str], Awaitable[tuple[aiohttp.ClientResponse, bytes]]],
-) -> bool:
+async def _proxy_replaces_404(send: Callable[[str, str], Awaitable[Response]]) -> bool:
     """Whether the address leads to a broker now, and a 404 of that broker does not arrive as it was sent."""
     try:
-        has_route = _is_from_broker(*await send("GET", "/v1/routing"))
-        return has_route and _is_404_page(*await send("GET", "/v1/routing/none"))
+        has_route = _is_from_broker(await send("GET", "/v1/routing"))
+        return has_route and is_404_page(await send("GET", "/v1/routing/none"))
     except (aiohttp.ClientError, asyncio.TimeoutError, OSError):
         return False
 
 
-def _is_from_broker(response: aiohttp.ClientResponse, content: bytes) -> bool:
+def _is_from_broker(response: Response) -> bool:
     if response.status < 300 or CLUSTER_HEADER in response.headers:
         return True
     # Every release gives its errors a code, which is text.
-    code = _errors.of_response(response.status, _error_body(content)).code
+    code = _errors.of_response(response.status, _error_body(response.content)).code
     return isinstance(code, str) and code != f"http_{response.status}"
 
 
-def _is_404_page(response: aiohttp.ClientResponse, content: bytes) -> bool:
-    return response.status == 404 and not _is_from_broker(response, content)
+def is_404_page(response: Response) -> bool:
+    return response.status == 404 and not _is_from_broker(response)
 
 
-def _error_of(node: Node, response: aiohttp.ClientResponse, content: bytes, is_final: bool) -> LanewayError:
+def error_of(node: Node, response: Response, is_final: bool) -> LanewayError:
     status, endpoint = response.status, node.endpoint
-    error = _errors.of_response(status, _error_body(content))
-    if _is_from_broker(response, content):
+    error = _errors.of_response(status, _error_body(response.content))
+    if _is_from_broker(response):
         endpoint.on_broker_response(response.headers, error.code)
     elif status in (502, 503):
         endpoint.renew()

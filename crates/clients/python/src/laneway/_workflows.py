@@ -15,7 +15,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar, cast
 
 from . import _durations, _json, _middleware
-from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError
+from ._blocking import BlockingTransport
+from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError, UnavailableError
 from ._message import Sent
 from ._pickles import with_default_fields
 from ._send import MessageSendOptions, check_names, message_item
@@ -95,6 +96,9 @@ class JobCall:
             message_item(self.arguments, {**self.options, "attributes": attributes or self._attributes()})
         )
 
+    def _kept_item(self, attributes: Mapping[str, str] | None) -> dict[str, Any]:
+        return {"keep": KEEP_DEFAULT, **self._item(attributes)}
+
     def _item_with_id(self) -> dict[str, Any]:
         """For a transaction or the outbox, which return the job's handle before the broker has the job."""
         item = {"keep": KEEP_DEFAULT, **self._retries(), **self._item()}
@@ -123,7 +127,7 @@ def step_job(call: JobCall, **fields: str) -> StepJob:
     return StepJob({"queue": call.queue, **call._item(), **fields}, call._retries())
 
 
-async def _with_queues(client: AsyncClient, queues: Iterable[str], request: Callable[[], Awaitable[T]]) -> T:
+async def with_queues(client: AsyncClient, queues: Iterable[str], request: Callable[[], Awaitable[T]]) -> T:
     """Creates queues only after a request has missed one, so that the permission to send is enough."""
     try:
         return await request()
@@ -136,18 +140,13 @@ async def _with_queues(client: AsyncClient, queues: Iterable[str], request: Call
     return await request()
 
 
-async def send(client: AsyncClient, call: JobCall, attributes: Mapping[str, str] | None) -> tuple[str, bool]:
-    """Returns the job's id, and whether it is a duplicate."""
-    item = {"keep": KEEP_DEFAULT, **call._item(attributes)}
+async def send(client: AsyncClient, call: JobCall, item: dict[str, Any]) -> Sent:
     item = await client._job_support(call.queue).accepted(call._retries()) | item
 
     async def request() -> Sent:
         return await (await client.message_queue(call.queue)._submit(item))
 
-    sent = await _with_queues(client, [call.queue], request)
-    if not sent.job_id:
-        raise LanewayError(f"the job duplicates the message {sent.id}, which keeps no result", "duplicate")
-    return sent.job_id, sent.duplicate
+    return await with_queues(client, [call.queue], request)
 
 
 async def add(client: AsyncClient, workflow: str, step: str, receipt: str, jobs: list[StepJob]) -> int:
@@ -164,7 +163,7 @@ async def add(client: AsyncClient, workflow: str, step: str, receipt: str, jobs:
 
 async def _post_jobs(client: AsyncClient, path: str, body: object, queues: Iterable[str]) -> Any:
     headers = {"Idempotency-Key": new_id()}
-    return await _with_queues(
+    return await with_queues(
         client, queues, lambda: client._transport.call("POST", path, body, headers=headers)
     )
 
@@ -264,12 +263,12 @@ class _Record(Generic[S]):
             return False
         return True
 
-    async def _wait(self, timeout: float | timedelta | None) -> S:
+    async def _wait(self, timeout: float | timedelta | None, started: float | None = None) -> S:
         seconds = math.inf if timeout is None else _durations.seconds(timeout)
         if not seconds >= 0:
             raise ValueError("timeout must not be negative")
         await self._transport.run_test_jobs(is_waiting=True)
-        deadline = monotonic() + seconds
+        deadline = (started or monotonic()) + seconds
         # A timeout that is shorter than a request must still find what has already ended.
         if seconds < 1 and (status := await self.status())["state"] not in self._unfinished:
             return status
@@ -291,6 +290,17 @@ class _Record(Generic[S]):
                 if status["state"] not in self._unfinished:
                     return status
         raise TimeoutError(f"the {self._collection[:-1]} {self.id} has not ended after {seconds:g} s")
+
+    def _wait_here(self, timeout: float | timedelta | None) -> S | None:
+        """The first long poll, in the caller's thread. `None` if `_wait` must go on."""
+        transport, seconds = self._transport, math.inf if timeout is None else _durations.seconds(timeout)
+        if not isinstance(transport, BlockingTransport) or not seconds >= 1:
+            return None
+        wait, status = math.ceil(min(seconds, _WAIT_SECONDS_MAX)), None
+        if transport.can_skip_loop(transport.nodes.pick()):
+            with contextlib.suppress(UnavailableError):
+                status = transport.request_here(f"{self._path}?waitTime={wait}", b"", {}, wait, seconds)
+        return cast(S, status) if status and status["state"] not in self._unfinished else None
 
     async def _long_poll(self, left: float) -> S:
         wait = math.ceil(min(left, _WAIT_SECONDS_MAX))
@@ -332,6 +342,9 @@ class AsyncJobHandle(_Record["views.Job"], Generic[R]):
     async def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
         job = await self._wait(await self._wait_for_relay(timeout) if self._is_in_outbox else timeout)
+        return self._result_of(job)
+
+    def _result_of(self, job: views.Job) -> R:
         if job["state"] != "succeeded":
             why = "".join(f": {text}" for text in (job["reason"], job["error"]) if text)
             ended = "failed" if job["state"] == "failed" else f"was {job['state']}"

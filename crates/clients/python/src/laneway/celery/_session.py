@@ -21,6 +21,7 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import OperationalError
 from xxhash import xxh3_64_hexdigest
 
+from .._blocking import BlockingTransport
 from .._errors import AuthError, LanewayError, UnavailableError
 from .._kv import AsyncKv
 from .._levels import at_level
@@ -28,7 +29,6 @@ from .._nodes import Health, Node
 from .._threads import LoopThread
 from .._transport import Settings, in_halves, new_id
 from . import _urls
-from ._shortcut import ShortcutTransport
 
 T = TypeVar("T")
 Operation = dict[str, Any]
@@ -142,8 +142,8 @@ class Session:
 
     def __init__(self, address: Address) -> None:
         settings = address.settings()
-        self._thread = LoopThread()
-        self.transport = ShortcutTransport(settings, self._thread.loop)
+        self._thread = LoopThread(works_at_exit=True)
+        self.transport = BlockingTransport(settings, self._thread.loop)
         self.pid, self.id = os.getpid(), new_id()[:12]
         self.namespace = address.namespace
         self.kv = AsyncKv(self.transport, self.namespace)
@@ -300,22 +300,13 @@ class Session:
         """Blocks for a request that is safe to repeat. `seconds` can shorten the delivery timeout."""
         deadline = monotonic() + seconds
         content = msgspec.json.encode(body)
-        with contextlib.suppress(UnavailableError):
-            if response := self.transport.post_here(path, content, headers or {}, seconds_max=seconds):
+        with contextlib.suppress(LanewayError):
+            if response := self.transport.request_here(path, content, headers or {}, seconds_max=seconds):
                 return response
         call = self.transport.call("POST", path, body, headers=headers)
         if seconds < math.inf:
             call = _within(deadline - monotonic(), call, UnavailableError(_LATE, "timeout", None, True))
         return self.run(call)
-
-    def attempt(
-        self, path: str, body: object, wait: float = 0, headers: Mapping[str, str] | None = None
-    ) -> Any:
-        """Blocks for a POST that is not repeated, and whose response may take `wait` seconds longer."""
-        content, seconds = msgspec.json.encode(body), self.transport.settings.attempt_timeout + wait
-        return self.transport.post_here(path, content, headers or {}, wait) or self.run(
-            self.transport.request("POST", path, content, headers=headers, seconds=seconds, is_poll=wait > 0)
-        )
 
     def close(self) -> None:
         if self.is_usable:

@@ -144,8 +144,8 @@ class Waits:
         wait = max(0.0, until - now)
         if self._polls_until <= now < give_up_at:
             body = msgspec.json.encode(wait_request(self._session.namespace, versions, wait))
-            with contextlib.suppress(UnavailableError):
-                changes: wire.KvChanges | None = transport.post_here(
+            with contextlib.suppress(LanewayError):
+                changes: wire.KvChanges | None = transport.request_here(
                     WAIT_PATH, body, {}, wait, give_up_at - now
                 )
                 if changes:

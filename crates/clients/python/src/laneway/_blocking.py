@@ -1,0 +1,201 @@
+"""First attempts at a blocking call's request, on the caller's own thread.
+
+Handing a request to the event loop and aiohttp takes several times the CPU. The loop still watches the nodes,
+makes every retry, and explains a failure to connect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import re
+import selectors
+import signal
+import socket
+from collections.abc import Mapping
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from time import monotonic
+from types import SimpleNamespace
+from typing import Any, cast
+
+import aiohttp
+from yarl import URL
+
+from . import _json, _uwsgi
+from ._connections import AVOID_HEADER, IDLE_SECONDS_MAX
+from ._errors import UnavailableError
+from ._nodes import LATE_SECONDS, Attempt, Health, Node, health_of
+from ._signals import is_from_signal_handler
+from ._transport import Response, Settings, Transport, error_of, is_404_page
+
+_CONNECTIONS_MAX = 16
+# After a failure to connect, the event loop makes the node's requests for this long.
+_RECONNECT_SECONDS = 10.0
+_SUCCESS = re.compile(rb"HTTP/1\.1 (20[01]) [^\r]*\r\n((?:[^\r]+\r\n)+)\r\n")
+_HEADER = re.compile(r"([^:]+):[ \t]*([^\r]*)\r\n")
+
+
+class _Connection:
+    def __init__(self, node: Node, settings: Settings) -> None:
+        self.node, self._opened_at = node, monotonic()
+        url = URL(node.url)
+        host = url.raw_host or ""
+        # Connecting cannot be aborted, so a node that is slow at it is left to the event loop.
+        http = (
+            HTTPSConnection(host, url.port, timeout=LATE_SECONDS, context=settings.trust.context)
+            if url.scheme == "https"
+            else HTTPConnection(host, url.port, timeout=LATE_SECONDS)
+        )
+        http.connect()
+        self.sock: socket.socket = http.sock
+        self._selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
+        self._selector.register(self.sock, selectors.EVENT_READ)
+        self._prefix = url.raw_path.rstrip("/")
+        # A proxy's rules must see the same headers as from aiohttp.
+        common = {"Host": url.raw_authority, "Accept": "*/*", "User-Agent": aiohttp.http.SERVER_SOFTWARE}
+        if url.is_default_port():
+            common["Host"] = common["Host"].removesuffix(f":{url.port}")
+        self._headers = _lines(common | settings.headers)
+        # `None` unless it can take another request.
+        self.idle_since: float | None = None
+
+    @property
+    def is_stale(self) -> bool:
+        return (
+            self._opened_at <= self.node.endpoint.renewed_at
+            or monotonic() - (self.idle_since or 0) > IDLE_SECONDS_MAX
+            # The other end has closed it.
+            or bool(self._selector.select(0))
+        )
+
+    def round_trip(self, path: str, body: bytes, headers: Mapping[str, str]) -> Response:
+        self.idle_since = None
+        method, length = ("POST", f"Content-Length: {len(body)}\r\n") if body else ("GET", "")
+        head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._headers}{_lines(headers)}{length}\r\n"
+        self.sock.sendall(head.encode() + body)
+        with self.sock.makefile("rb") as reader:
+            # `http.client` parses headers slowly, so it gets all but a success that has arrived in one piece.
+            if found := _SUCCESS.match(data := reader.peek()):
+                fields, content = (
+                    dict(_HEADER.findall(found[2].decode("latin-1").lower())),
+                    data[found.end() :],
+                )
+                if fields.get("content-length") == str(len(content)):
+                    self.idle_since = None if "close" in fields.get("connection", "") else monotonic()
+                    return Response(int(found[1]), fields, content)
+            with HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: reader))) as response:
+                response.begin()
+                content = response.read()
+        self.idle_since = None if response.will_close else monotonic()
+        return Response(response.status, cast("Mapping[str, str]", response.headers), content)
+
+    def abort(self) -> None:
+        with contextlib.suppress(OSError):
+            # A TLS socket's own method turns off encryption first, while another thread may be sending.
+            socket.socket.shutdown(self.sock, socket.SHUT_RDWR)
+
+
+class BlockingTransport(Transport):
+    def __init__(self, settings: Settings, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(settings)
+        self.loop = loop
+        self._connect_at: dict[Node, float] = {}
+        # A caller takes one of these places, each of which may have an idle connection.
+        self._places: list[_Connection | None] = [None] * _CONNECTIONS_MAX
+        self._busy: set[_Connection] = set()
+
+    def can_skip_loop(self, node: Node) -> bool:
+        """Whether a program can tell `request_here` from `request` only by its speed."""
+        return (
+            # Otherwise its name may be slow to resolve, which only the loop can time out.
+            node.responded_at > max(node.demoted_at, monotonic() - IDLE_SECONDS_MAX)
+            and not self.stand_in
+            and asyncio._get_running_loop() is not self.loop
+            and not _uwsgi.is_master_without_threads()
+            # gevent's sockets belong to one thread.
+            and socket.socket.__module__ == "socket"
+            # Tracing and mocking libraries replace these.
+            and _is_original(aiohttp.ClientSession.__init__)
+            and _is_original(aiohttp.ClientSession._request)
+        )
+
+    def request_here(
+        self,
+        path: str,
+        body: bytes,
+        headers: Mapping[str, str],
+        wait: float = 0,
+        seconds_max: float = math.inf,
+        node: Node | None = None,
+    ) -> Any:
+        """Makes a GET, or a POST with a body that is safe to repeat. `None` if nothing was applied."""
+        try:
+            connection = self._places.pop()
+        except IndexError:
+            return None
+        node = node or self.nodes.pick()
+        attempt = Attempt(node, lambda: connection.abort() if connection else None, is_poll=wait > 0)
+        seconds = min(self.settings.attempt_timeout + wait, seconds_max)
+        health: Health | None = None
+        try:
+            self.nodes.begin(attempt, self.loop)
+            if connection and (connection.node is not node or connection.is_stale):
+                connection.sock.close()
+                connection = None
+            if not connection and monotonic() < self._connect_at.get(node, 0):
+                return None
+            connection = connection or _Connection(node, self.settings)
+            self._busy.add(connection)
+            if attempt.is_aborted or self.is_closed:
+                return None
+            if connection.sock.gettimeout() != seconds:
+                connection.sock.settimeout(seconds)
+            response = connection.round_trip(path, body, headers)
+            self._unreachable.clear()
+            health = health_of(response.status, AVOID_HEADER in response.headers)
+            if 200 <= response.status < 300:
+                node.endpoint.on_broker_response(response.headers)
+                return _json.decode(response.content)
+            if is_404_page(response):
+                return None
+            error = error_of(node, response, is_final=False)
+        except (HTTPException, OSError, ValueError) as cause:
+            # A program's alarm may raise `TimeoutError` too.
+            if is_from_signal_handler(cause, signal.valid_signals()):
+                raise
+            if not connection:
+                self._connect_at[node] = monotonic() + _RECONNECT_SECONDS
+                return None
+            if self.is_closed or (isinstance(cause, TimeoutError) and seconds <= wait):
+                raise UnavailableError(f"{node.url} did not respond in time", "timeout", None, True) from None
+            error, health = self._no_response(node, cause, seconds)
+        finally:
+            self.nodes.end(attempt, health)
+            self._release(connection)
+        raise self._on_error(error, attempt, path)
+
+    def _release(self, connection: _Connection | None) -> None:
+        if connection:
+            self._busy.discard(connection)
+            if connection.idle_since is None or self.is_closed:
+                connection.sock.close()
+                connection = None
+        self._places.append(connection)
+
+    async def close(self) -> None:
+        self.is_closed = True
+        places, self._places = self._places, []
+        for connection in filter(None, places):
+            connection.sock.close()
+        for connection in self._busy.copy():
+            connection.abort()
+        await super().close()
+
+
+def _lines(headers: Mapping[str, str]) -> str:
+    return "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+
+
+def _is_original(method: object) -> bool:
+    return method.__module__ == "aiohttp.client" and not hasattr(method, "__wrapped__")
