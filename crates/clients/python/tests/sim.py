@@ -43,6 +43,8 @@ class Simulation:
 
     def __init__(self, records, events=(), faults=(), seed=0, is_embedded=False, **options):
         self.is_embedded = is_embedded
+        # The worker then takes the handlers for threads, which cannot run on a virtual clock.
+        self.has_threads = False
         self.records, self.events, self.faults = records, events, faults
         self.options, self.random = {"concurrency": 8, **options}, random.Random(seed)
         self.loop = SkippingLoop()
@@ -61,6 +63,10 @@ class Simulation:
             # Another test may have set up Django, whose threads run on the real clock.
             patch.setattr("laneway._django.async_connections", nullcontext)
             patch.setattr(_transport.Transport, "request", self.request)
+            if self.has_threads:
+                patch.setattr(
+                    "laneway._worker.Dispatcher._launch", lambda self, message: self._start(message)
+                )
             self.loop.run_until_complete(self.main())
         for record in self.records:
             self.check_history(record)

@@ -25,6 +25,13 @@ def test_handlers_do_not_wait_for_the_broker_and_results_take_no_request():
     assert "ack" not in broker.verbs[:50] and len(broker.deliveries) == 400
 
 
+def test_threads_share_fewer_requests_at_the_same_speed():
+    tasks, threads = (Simulation([Record("return", n % 7 / 1000) for n in range(1500)]) for _ in range(2))
+    threads.has_threads = True
+    assert len(threads.run().broker.verbs) < 0.8 * len(tasks.run().broker.verbs)
+    assert runs(threads.records[-1])[0].finished < 1.05 * runs(tasks.records[-1])[0].finished
+
+
 @pytest.mark.parametrize(("seconds", "options"), [(0, {"prefetch": 0}), (0.05, {})])
 def test_slow_jobs_and_a_prefetch_of_0_get_none(seconds, options):
     Simulation(jobs := many(100, "return", seconds), **options).run()

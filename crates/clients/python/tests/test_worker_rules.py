@@ -50,7 +50,9 @@ def scenario(seed):
         # A backlog of quick jobs makes the worker prefetch when it meets the others.
         records[:0] = many(60, "return", draw.choice([0, 0.01]))
         events += [(draw.uniform(0.03, 0.1), name) for name in some(["kill", "deploy", "restore_older"], 0.2)]
-    return Simulation(records, events, some([413, 429, 503, 507, "lost", "late"]), seed)
+    simulation = Simulation(records, events, some([413, 429, 503, 507, "lost", "late"]), seed)
+    simulation.has_threads = set(BLOCKING).isdisjoint(acts) and draw.random() < 0.5
+    return simulation
 
 
 def test_the_rules_hold(caplog):

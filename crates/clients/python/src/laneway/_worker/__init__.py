@@ -38,6 +38,8 @@ _POLL_SECONDS = 2
 _POLL_PAUSE = 0.1
 # A request that takes longer no longer holds back other settlements.
 _LATE_SECONDS = 1.0
+# While prefetched jobs last, an outcome waits this long for others to share its request.
+_LINGER_SECONDS = 0.01
 # Receiving pauses while so many finished messages wait for the broker or for the end of a delay.
 _FINISHED_MAX = 10_000
 # It also pauses after jobs were given back because of a suspect, since a backlog may have many more.
@@ -239,10 +241,20 @@ class AsyncWorker:
         while self._settler.has_work or self._open or not self._are_handlers_done:
             if self._stalls.has_stalled:
                 self._resize()
+            if (seconds := self._linger()) > 0:
+                await asyncio.sleep(seconds)
             self._wake.clear()
             while request := self._planner.next(self._load(), monotonic()):
                 self._start_request(request)
             await self._wake.wait()
+
+    def _linger(self) -> float:
+        unsent = self._settler.unsent
+        # A task could block the loop meanwhile.
+        if self._dispatcher.runs_tasks or not 0 < len(unsent) < self._source.batch_max:
+            return 0
+        spare = self._dispatcher.reserve_seconds - self._prefetch.round_trip
+        return min(spare, unsent[0].message._ended + _LINGER_SECONDS - monotonic())
 
     def _load(self) -> Load:
         outcomes, messages = self._settler.peek(), self._dispatcher.unfinished

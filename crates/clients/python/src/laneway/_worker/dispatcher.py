@@ -71,6 +71,12 @@ class Dispatcher:
     def runs(self) -> int:
         return len(self.running) + len(self._ready) + len(self._waiting_suspects)
 
+    @property
+    def reserve_seconds(self) -> float:
+        """How long the prefetched jobs will keep the handlers busy."""
+        jobs = len(self._ready) if self._ready and self._ready[0].starts_by else 0
+        return jobs * self._prefetch.mean_seconds / self._prefetch.concurrency
+
     def resize(self, concurrency: int) -> None:
         self._prefetch.concurrency = concurrency
         self._has_room.set()
