@@ -55,7 +55,7 @@ pub struct Cluster {
     may_abort: bool,
     pub(crate) request_timeout: Duration,
     pub(crate) middleware: Arc<Middleware>,
-    pub(crate) gate: Gate,
+    pub(crate) gate: Arc<Gate>,
 }
 
 impl Cluster {
@@ -72,7 +72,7 @@ impl Cluster {
             may_abort: true,
             request_timeout: REQUEST_TIMEOUT_DEFAULT,
             middleware: Arc::default(),
-            gate: Gate::default(),
+            gate: Arc::default(),
         })
     }
 

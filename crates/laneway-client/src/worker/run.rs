@@ -20,7 +20,7 @@ use super::message::{Content, Lease};
 use super::prefetch::Usage;
 use super::protocol::{Ack, Run};
 use super::retries::Retries;
-use super::suspects::{Admission, Protection};
+use super::suspects::{Admission, Guard, Isolation};
 use super::{Failure, Message, SECONDS_MAX, Worker};
 use crate::handle::Kind;
 use crate::{Client, LanewayError, Next};
@@ -242,7 +242,7 @@ struct Runner {
     acks: Vec<oneshot::Receiver<()>>,
     /// Of the failure that ended the run.
     details: Option<Details>,
-    _protection: Protection,
+    _protection: Option<Guard>,
     /// Set if the gate for suspects has turned it away.
     release_delay: Option<Duration>,
 }
@@ -262,8 +262,13 @@ impl Runner {
         admission: Admission,
     ) -> Result<(), LanewayError> {
         let failure = match admission {
-            Admission::Start(turn) => self.handle_all(&handler, messages, turn).await,
-            Admission::Suspect(_only) => Box::pin(self.handle_suspect(&handler, messages)).await,
+            Admission::Start(turn) => match self.free_handler(turn).await {
+                Some(_slot) => self.handle_all(&handler, messages).await,
+                None => None,
+            },
+            Admission::Suspect(isolation) => {
+                Box::pin(self.handle_suspect(&handler, messages, isolation)).await
+            }
             Admission::Release(delay) => {
                 self.release_delay = Some(delay);
                 None
@@ -272,26 +277,29 @@ impl Runner {
         self.settle(failure).await
     }
 
-    async fn handle_suspect(&mut self, handler: &Arc<Handler>, messages: Vec<Content>) -> Option<Failure> {
-        let Worker {
-            queue, lease_seconds, ..
-        } = &*self.shared.worker;
-        // No last attempt starts during this wait, and a running one may depend on that.
-        let wait = Duration::from_secs((*lease_seconds).into());
-        let alone = tokio::select! {
+    async fn handle_suspect(
+        &mut self,
+        handler: &Arc<Handler>,
+        messages: Vec<Content>,
+        mut isolation: Isolation,
+    ) -> Option<Failure> {
+        let shared = Arc::clone(&self.shared);
+        let turn = shared.slots.queue();
+        tokio::select! {
             biased;
-            () = self.shared.reaches(Phase::Stopping) => return None,
-            alone = timeout(wait, Arc::clone(&queue.cluster.gate.at_risk).write_owned()) => alone,
-        };
-        let Ok(alone) = alone else {
-            self.release_delay = Some(wait);
-            return None;
-        };
+            () = shared.reaches(Phase::Stopping) => return None,
+            () = isolation.wait_for_runs_at_risk() => {}
+        }
+        let _slot = isolation.during(self.free_handler(turn)).await?;
+        let queue = &shared.worker.queue;
         tracing::warn!(queue = %queue.name, id = messages[0].id, "job may be crashing its workers");
-        let failure = self
-            .handle_all(handler, messages, self.shared.slots.queue())
+        let is_last = messages[0].retries(&shared.worker).is_last();
+        self._protection = is_last.then(|| queue.cluster.gate.protect());
+        let failure = isolation
+            .during(Box::pin(self.handle_all(handler, messages)))
             .await;
-        self._protection = Some(alone.downgrade());
+        // The next suspect must not crash before this outcome is stored.
+        self._protection = Some(queue.cluster.gate.protect());
         failure
     }
 
@@ -401,13 +409,7 @@ impl Runner {
     }
 
     /// Stops at the first message that fails, is cancelled or must not start.
-    async fn handle_all(
-        &mut self,
-        handler: &Arc<Handler>,
-        messages: Vec<Content>,
-        turn: Turn,
-    ) -> Option<Failure> {
-        let _slot = self.free_handler(turn).await?;
+    async fn handle_all(&mut self, handler: &Arc<Handler>, messages: Vec<Content>) -> Option<Failure> {
         let (shared, lease, started) = (Arc::clone(&self.shared), Arc::clone(&self.lease), Instant::now());
         let mut lost = lease.lost.subscribe();
         let mut ack_due = pin!(sleep_until(started + ACK_INTERVAL));

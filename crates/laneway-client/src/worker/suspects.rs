@@ -1,69 +1,115 @@
 //! Keeps a job that crashes the process from using up the attempts of other jobs.
 //!
-//! A job whose last two attempts ended with their lease is a suspect. The workers of a cluster run one
-//! suspect at a time, and hold neither another suspect nor a last attempt meanwhile.
+//! A job whose last two attempts ended with their lease is a suspect. While one starts, the workers of its
+//! cluster release other suspects and last attempts. The time is limited, because a suspect may be innocent,
+//! or may wait for one of those jobs.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedMutexGuard, OwnedRwLockReadGuard, RwLock};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::concurrency::{Slots, Turn};
 use super::message::{Content, Lease};
 use super::protocol::Run;
 
 /// How long a job that was turned away stays hidden, so that the worker does not spin on it.
-const DEFERRAL: Duration = Duration::from_secs(2);
+const DEFERRAL: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Default)]
+/// Counts the guards that it has given out and that are still alive.
+type Count = watch::Sender<()>;
+pub(super) type Guard = watch::Receiver<()>;
+
+#[derive(Default)]
 pub(crate) struct Gate {
-    suspect: Arc<Mutex<()>>,
-    /// Read by each run that a crash would harm, and written while a suspect runs.
-    pub(super) at_risk: Arc<RwLock<()>>,
+    /// The suspects that keep the gate closed.
+    isolated: Count,
+    /// The runs that a crash would harm.
+    at_risk: Count,
 }
 
 pub(super) enum Admission {
     Start(Turn),
-    /// It starts once the runs at risk are settled.
-    Suspect(OwnedMutexGuard<()>),
+    Suspect(Isolation),
     Release(Duration),
 }
 
-/// Keeps suspects from starting.
-pub(super) type Protection = Option<OwnedRwLockReadGuard<()>>;
+/// A suspect's hold on the gate.
+pub(super) struct Isolation {
+    gate: Arc<Gate>,
+    limit: Duration,
+    guard: Option<Guard>,
+}
 
 impl Gate {
-    pub(super) fn admit(&self, run: &Run, slots: &Arc<Slots>) -> (Admission, Protection) {
+    pub(super) fn admit(self: &Arc<Self>, run: &Run, slots: &Arc<Slots>) -> (Admission, Option<Guard>) {
         let is_last = |message: &Content| message.retries(&run.lease.worker).is_last();
-        let admission = if run.is_split_off {
-            Admission::Release(Duration::ZERO)
-        } else if run.has_suspect() {
-            match Arc::clone(&self.suspect).try_lock_owned() {
-                Ok(only) => return (Admission::Suspect(only), None),
-                Err(_) => Admission::Release(DEFERRAL),
-            }
-        } else if run.messages.iter().any(is_last) {
-            Admission::Start(slots.queue())
-        } else {
+        let limit = run.isolation_limit();
+        if limit.is_none() && !run.is_split_off && !run.messages.iter().any(is_last) {
             return (Admission::Start(slots.queue()), None);
-        };
-        // The lock is fair, so this also fails while a suspect waits.
-        match Arc::clone(&self.at_risk).try_read_owned() {
-            Ok(protection) => (admission, Some(protection)),
-            Err(_) => (Admission::Release(DEFERRAL), None),
         }
+        // Each guard is taken before its check, because another worker may admit a run at the same time.
+        let protection = Some(self.protect());
+        if run.is_split_off {
+            return (Admission::Release(Duration::ZERO), protection);
+        }
+        let isolation = limit.map(|limit| Isolation {
+            gate: Arc::clone(self),
+            limit,
+            guard: Some(self.isolated.subscribe()),
+        });
+        match (isolation, self.isolated.receiver_count()) {
+            (Some(isolation), 1) => (Admission::Suspect(isolation), None),
+            (None, 0) => (Admission::Start(slots.queue()), protection),
+            _ => (Admission::Release(DEFERRAL), protection),
+        }
+    }
+
+    /// Delays the start of suspects until the guard is dropped.
+    pub(super) fn protect(&self) -> Guard {
+        self.at_risk.subscribe()
+    }
+}
+
+impl Isolation {
+    pub(super) async fn wait_for_runs_at_risk(&self) {
+        drop(timeout(self.limit, self.gate.at_risk.closed()).await);
+    }
+
+    /// Closes the gate for `work`, and opens it if that exceeds the limit.
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        self.guard = Some(self.gate.isolated.subscribe());
+        let mut work = pin!(work);
+        if let Ok(output) = timeout(self.limit, &mut work).await {
+            return output;
+        }
+        self.guard.take();
+        work.await
     }
 }
 
 impl Run {
-    fn has_suspect(&self) -> bool {
-        let mut jobs = self.messages.iter().filter_map(|message| message.job.as_ref());
-        self.lease.worker.batch_size.is_none() && jobs.any(|job| job.expiries >= Some(2))
+    /// `None` unless it has a suspect. The limit grows, so that a job that crashes late is isolated too.
+    fn isolation_limit(&self) -> Option<Duration> {
+        let jobs = self.messages.iter().filter_map(|message| message.job.as_ref());
+        let seconds = match jobs.filter_map(|job| job.expiries).max()? {
+            0 | 1 => return None,
+            2 => 1,
+            3 => 10,
+            _ => 60,
+        };
+        self.lease
+            .worker
+            .batch_size
+            .is_none()
+            .then_some(Duration::from_secs(seconds))
     }
 
     /// A suspect needs a run of its own. If this run has one, all but its first message go back.
     pub(super) fn split_for_suspect(&mut self) -> Option<Self> {
-        if self.messages.len() == 1 || !self.has_suspect() {
+        if self.messages.len() == 1 || self.isolation_limit().is_none() {
             return None;
         }
         let Lease {

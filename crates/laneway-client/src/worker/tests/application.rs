@@ -43,6 +43,8 @@ pub(super) struct Plan {
     pub(super) action: Action,
     pub(super) sent_at: Duration,
     pub(super) takes: Duration,
+    /// Its handler first waits until this job has ended.
+    pub(super) child: Option<usize>,
     pub(super) limit: Limit,
     pub(super) has_group: bool,
     pub(super) is_unique: bool,
@@ -216,7 +218,7 @@ impl Process {
                         .await,
                 );
             }
-            Event::Kill => self.kill(true),
+            Event::Kill => self.kill(Duration::ZERO),
             Event::Cancel(index) => with_broker(|broker| {
                 if !broker.jobs[index].has_ended() {
                     broker.jobs[index].state = State::Cancelled;
@@ -226,10 +228,10 @@ impl Process {
         }
     }
 
-    fn kill(&self, may_end_neighbours: bool) {
+    fn kill(&self, isolation: Duration) {
         with_broker(|broker| {
             for job in &mut broker.jobs {
-                job.on_abandon(may_end_neighbours && !job.is_unconfirmed);
+                job.on_crash(isolation);
             }
         });
         self.killed.notify_waiters();
@@ -243,6 +245,12 @@ impl Process {
             (broker.jobs[index].plan, broker.jobs[index].history.returns)
         });
         let _running = Running(index);
+        while plan
+            .child
+            .is_some_and(|child| !with_broker(|broker| broker.jobs[child].has_ended()))
+        {
+            sleep(TICK).await;
+        }
         for percent in [50, 100] {
             if !plan.takes.is_zero() {
                 sleep(plan.takes / 2).await;
@@ -269,7 +277,7 @@ impl Process {
             Action::DeadLetter => return Err(Failure::DeadLetter("hopeless".to_owned())),
             Action::Hang => pending().await,
             Action::Crash => {
-                self.kill(returns < 2);
+                self.kill(with_broker(|broker| broker.jobs[index].isolation()));
                 pending().await
             }
         }

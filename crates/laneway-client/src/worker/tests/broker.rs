@@ -49,6 +49,7 @@ pub(super) struct Job {
     pub(super) plan: Plan,
     pub(super) state: State,
     pub(super) attempts: u32,
+    pub(super) expiries: u32,
     pub(super) unknown_nacks: u32,
     pub(super) is_unconfirmed: bool,
     pub(super) progress: Value,
@@ -58,7 +59,6 @@ pub(super) struct Job {
     deliveries: u32,
     receipt: String,
     receive_id: String,
-    expiries: u32,
     start_returns: u32,
 }
 

@@ -1,5 +1,7 @@
 //! Fixed scenarios, which expect more than the rules do.
 
+use std::time::Duration;
+
 use super::application::{Action, Event, Limit, Plan, Scenario};
 use super::broker::State::{self, Dead, Succeeded};
 use super::network::Fault;
@@ -25,18 +27,27 @@ fn ends(scenario: Scenario) -> Vec<(State, u32)> {
 
 #[test]
 fn only_the_job_that_crashes_is_a_dead_letter() {
-    for (crashing, has_group, limit) in [(0, false, 10), (5, false, 3), (1, true, 10)] {
+    // A neighbour loses attempts until the isolation covers both its run and the crash.
+    for (crashing, has_group, takes, attempts_max) in [
+        (0, false, 500, 3),
+        (5, false, 5_000, 4),
+        (1, true, 5_000, 4),
+        (3, false, 40_000, 5),
+    ] {
+        let takes = Duration::from_millis(takes);
         let mut jobs = vec![
             Plan {
                 has_group,
                 sent_at: seconds(1),
-                ..job(5, Limit::Sent(limit))
+                takes,
+                limit: Limit::Sent(attempts_max),
+                ..Plan::default()
             };
             8
         ];
         jobs[crashing] = Plan {
             action: Action::Crash,
-            takes: seconds(1),
+            takes: takes / 2,
             limit: Limit::Queue,
             ..jobs[0]
         };
@@ -48,9 +59,7 @@ fn only_the_job_that_crashes_is_a_dead_letter() {
         let mut scenario = Scenario::new(jobs);
         scenario.concurrency = 64;
         for (index, job) in scenario.run().jobs.iter().enumerate() {
-            assert_eq!(job.state == Dead, index == crashing);
-            // A later job can be on its way to the worker during any crash.
-            assert!(index == crashing || index >= 8 || job.attempts <= 3, "{job:?}");
+            assert_eq!(job.state == Dead, index == crashing, "{job:?}");
         }
     }
 }
@@ -70,6 +79,26 @@ fn other_jobs_run_beside_a_suspect() {
     jobs[0] = job(200, Limit::Queue);
     let scenario = Scenario::new(jobs).after(1, Event::Kill).after(35, Event::Kill);
     assert_eq!(scenario.run().running_max, 8);
+}
+
+#[test]
+fn a_suspect_and_a_last_attempt_can_wait_for_each_other() {
+    for parent in [0, 1] {
+        let mut jobs = [job(20, Limit::Queue), job(1, Limit::Sent(1))];
+        jobs[parent].child = Some(1 - parent);
+        // The suspect comes back after about 62 s, and the parent starts first.
+        jobs[1].sent_at = seconds([70, 50][parent]);
+        let scenario = Scenario::new(jobs).after(1, Event::Kill).after(35, Event::Kill);
+        assert_eq!(ends(scenario), [(Succeeded, 3), (Succeeded, 1)]);
+    }
+}
+
+#[test]
+fn innocent_suspects_run_side_by_side() {
+    let scenario = Scenario::new([job(20, Limit::Queue); 8]);
+    let broker = scenario.after(1, Event::Kill).after(35, Event::Kill).run();
+    assert!(broker.jobs.iter().all(|job| job.history.starts == 3));
+    assert_eq!(broker.running_max, 8);
 }
 
 #[test]

@@ -16,6 +16,7 @@ const DELAY_MAX: Duration = seconds(22);
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) starts: u32,
+    pub(super) started_at: Option<Instant>,
     pub(super) returns: u32,
     pub(super) running: usize,
     /// The worker has received the delivery, and could keep its lease.
@@ -26,6 +27,7 @@ pub(super) struct History {
     outcome: Option<&'static str>,
     /// Since when nothing has kept the worker from settling or cancelling it.
     due_since: Option<Instant>,
+    delivered_at: Option<Instant>,
     met_fault: bool,
     may_die: bool,
     /// The worker would catch a panic, so they are reported at the end.
@@ -58,10 +60,12 @@ impl Job {
     pub(super) fn on_delivery(&mut self) {
         self.history.is_held = false;
         self.history.outcome = None;
+        self.history.delivered_at = Some(Instant::now());
     }
 
     pub(super) fn on_start(&mut self, is_as_sent: bool) {
         self.history.starts += 1;
+        self.history.started_at = Some(Instant::now());
         self.history.running += 1;
         self.require(is_as_sent, "3: the message has changed");
         let allowed = self.limit() + self.history.free_starts;
@@ -94,6 +98,26 @@ impl Job {
         } else if is_stop || !self.outlasts_outage() {
             self.history.may_die = true;
         }
+    }
+
+    /// How long this job's crash must not end a last attempt beside it. Zero if it outlasts its isolation.
+    pub(super) fn isolation(&self) -> Duration {
+        let limit = seconds([0, 0, 1, 10, 60][self.expiries.min(4) as usize]);
+        if self.plan.takes < limit {
+            limit
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// A job with the default attempts survives every crash of another.
+    pub(super) fn on_crash(&mut self, isolation: Duration) {
+        let is_exposed = self
+            .history
+            .delivered_at
+            .is_some_and(|at| at.elapsed() >= isolation);
+        let may_die = self.limit() < QUEUE_ATTEMPTS || self.plan.action == Action::Crash;
+        self.on_abandon(is_exposed && may_die && !self.is_unconfirmed);
     }
 
     /// Its worker has crashed or is cut off, which in some cases may cost a last attempt.
