@@ -47,7 +47,7 @@ impl Client {
     pub(crate) async fn patch_controls<T: DeserializeOwned>(
         &self,
         queue: &str,
-        patch: &impl Serialize,
+        patch: &(impl Serialize + Sync),
         retry_backoff_ms: Option<Int>,
     ) -> Result<T, ClientError> {
         let controls = self.patch(&(queue_path(queue) + "/controls"), patch).await?;

@@ -91,7 +91,7 @@ impl Client {
     async fn state_call<T: DeserializeOwned>(
         &self,
         path: &str,
-        operation: &impl Serialize,
+        operation: &(impl Serialize + Sync),
     ) -> Result<T, ClientError> {
         let Results { mut results } = self.post(path, &[operation]).await?;
         results.pop().ok_or_else(|| ClientError::BadAnswer {

@@ -191,7 +191,7 @@ impl Client {
     pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
-        body: &impl Serialize,
+        body: &(impl Serialize + Sync),
     ) -> Result<T, ClientError> {
         self.post_waiting(path, body, Duration::ZERO).await
     }
@@ -200,7 +200,7 @@ impl Client {
     pub(crate) async fn post_waiting<T: DeserializeOwned>(
         &self,
         path: &str,
-        body: &impl Serialize,
+        body: &(impl Serialize + Sync),
         extra: Duration,
     ) -> Result<T, ClientError> {
         decode(self.send(Method::POST, path, Some(body), extra).await?)
@@ -209,7 +209,7 @@ impl Client {
     pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         path: &str,
-        body: &impl Serialize,
+        body: &(impl Serialize + Sync),
     ) -> Result<T, ClientError> {
         decode(self.send(Method::PUT, path, Some(body), Duration::ZERO).await?)
     }
@@ -217,7 +217,7 @@ impl Client {
     pub(crate) async fn patch<T: DeserializeOwned>(
         &self,
         path: &str,
-        body: &impl Serialize,
+        body: &(impl Serialize + Sync),
     ) -> Result<T, ClientError> {
         decode(self.send(Method::PATCH, path, Some(body), Duration::ZERO).await?)
     }
@@ -252,7 +252,7 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        body: Option<&impl Serialize>,
+        body: Option<&(impl Serialize + Sync)>,
         extra: Duration,
     ) -> Result<Answer, ClientError> {
         if let Some(name) = dot_segment(path) {
@@ -277,11 +277,14 @@ impl Client {
             };
             return Box::pin(self.send_to_any(health, is_read(&method, path), extra, &request)).await;
         }
-        let mut request = self.request(method, path, extra);
-        if let Some(body) = body {
-            request = request.json(body);
-        }
-        self.execute(request, extra).await
+        let request = |node: &Self| {
+            let request = node.request(method.clone(), path, extra);
+            match body {
+                Some(body) => request.json(body),
+                None => request,
+            }
+        };
+        self.execute(&request, extra).await
     }
 
     fn request(&self, method: Method, path: &str, extra: Duration) -> RequestBuilder {
@@ -320,7 +323,7 @@ impl Client {
     /// The part of [`Self::send`] that is the same for every type of body.
     pub(crate) async fn execute(
         &self,
-        request: RequestBuilder,
+        request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
         extra: Duration,
     ) -> Result<Answer, ClientError> {
         // The box keeps the future of every call small.
@@ -336,20 +339,18 @@ impl Client {
         }
     }
 
-    async fn exchange(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
+    async fn exchange(
+        &self,
+        request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
+    ) -> Result<Answer, ClientError> {
+        let mut answer = self.round_trip(request(self)).await?;
         if self.tracker.is_none() {
-            return self.round_trip(request).await;
+            return Ok(answer);
         }
-        let repeat = request.try_clone();
-        let mut answer = self.round_trip(request).await?;
         let mut is_final = answer.is_optional;
-        if !is_final
-            && answer.is_404_page()
-            && let Some(repeat) = repeat
-            && self.proxy_replaces_404().await
-        {
+        if !is_final && answer.is_404_page() && self.proxy_replaces_404().await {
             // The first page may have come from a reload that has just ended.
-            answer = self.round_trip(repeat).await?;
+            answer = self.round_trip(request(self)).await?;
             is_final = answer.is_404_page();
         }
         self.observe(&answer, is_final)?;

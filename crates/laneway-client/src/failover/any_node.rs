@@ -44,7 +44,7 @@ impl Client {
             // Behind one address a request moves once. It may be late only because it asks the silent node.
             let may_move = health.clients.len() > 1 || retries.failing_since.is_none();
             let client = self.at(health, node, may_repeat && may_move);
-            let error = match client.execute(request(&client), extra).await {
+            let error = match client.execute(request, extra).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -94,9 +94,9 @@ impl Client {
                 break;
             }
             let client = self.at(health, node, true);
-            let probe = client.liveness_request().timeout(self.answer_wait);
+            let probe = |node: &Self| node.liveness_request().timeout(self.answer_wait);
             // The tracker records the result.
-            drop(client.execute(probe, Duration::ZERO).await);
+            drop(client.execute(&probe, Duration::ZERO).await);
         }
         health.choose(None)
     }
