@@ -74,6 +74,7 @@ pub struct Worker {
     attempt_limits: BTreeMap<String, u32>,
     /// Set by a worker for named jobs.
     receive_headers: Vec<(&'static str, String)>,
+    may_prefetch_jobs: bool,
     can_dead_letter: bool,
     /// The queue is known to limit its messages in flight.
     limits_in_flight: bool,
@@ -99,6 +100,7 @@ impl Queue {
             shutdown_timeout: Duration::from_secs(25),
             attempt_limits: BTreeMap::new(),
             receive_headers: Vec::new(),
+            may_prefetch_jobs: false,
             can_dead_letter: false,
             limits_in_flight: false,
             lost_receives: Arc::default(),

@@ -22,6 +22,9 @@ use crate::{LanewayError, NamedJob};
 /// Proxies limit the size of a header.
 const LIMITS_BYTES_MAX: usize = 2_048;
 
+/// The broker allows no prefetch of a job with fewer attempts.
+const PREFETCH_ATTEMPTS_MIN: u32 = 5;
+
 /// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can
 /// take it.
 ///
@@ -142,6 +145,7 @@ impl JobWorker {
             worker.prefetch.get_or_insert(0);
         }
         worker.receive_headers = receive_headers(&worker.attempt_limits);
+        worker.may_prefetch_jobs = worker.prefetch.is_none() && low_limits_fit(&worker.attempt_limits);
         let dispatch = move |message: Message| {
             let name = message
                 .attributes()
@@ -188,6 +192,13 @@ fn receive_headers(limits: &BTreeMap<String, u32>) -> Vec<(&'static str, String)
     headers
 }
 
+/// Whether the header has every limit that forbids prefetch, even if each byte of the names is escaped.
+fn low_limits_fit(limits: &BTreeMap<String, u32>) -> bool {
+    let low = limits.iter().filter(|(_, limit)| **limit < PREFETCH_ATTEMPTS_MIN);
+    let bytes: usize = low.clone().map(|(name, _)| 3 * name.len() + "=1&".len()).sum();
+    low.count() <= JOB_ATTEMPTS_MAX && bytes <= LIMITS_BYTES_MAX
+}
+
 fn warn_of_deletion(queue: &QueueInfo) {
     let moves = queue.dead_letter_on_retention || queue.dead_letter_on_expiry;
     if queue.redrive.is_none() {
@@ -229,7 +240,10 @@ mod tests {
         assert_eq!(receive_headers(&BTreeMap::new()).len(), 1);
         let mut limits = BTreeMap::from_iter((10..99).map(|n| (n.to_string(), 5)));
         limits.insert("z &ü".to_owned(), 1);
+        assert!(low_limits_fit(&limits));
         limits.insert("a".repeat(LIMITS_BYTES_MAX), 1);
+        assert!(!low_limits_fit(&limits));
+        assert!(!low_limits_fit(&(10..99).map(|n| (n.to_string(), 4)).collect()));
         let (_, form) = &receive_headers(&limits)[1];
         assert!(
             form.starts_with("z%20%26%C3%BC=1&10=5&") && form.ends_with("&39=5"),

@@ -45,21 +45,32 @@ pub(super) enum Request {
         size: usize,
         node: usize,
     },
-    Receive(usize),
-    AckAndReceive(usize),
+    /// No handler is free for `prefetch` of its jobs.
+    Receive {
+        size: usize,
+        prefetch: usize,
+        has_acks: bool,
+    },
     Settle,
 }
 
 impl Request {
     pub(super) fn size(&self) -> Option<usize> {
         match *self {
-            Self::Poll { size, .. } | Self::Receive(size) | Self::AckAndReceive(size) => Some(size),
+            Self::Poll { size, .. } | Self::Receive { size, .. } => Some(size),
             Self::Settle => None,
         }
     }
 
+    pub(super) fn prefetch(&self) -> usize {
+        match *self {
+            Self::Receive { prefetch, .. } => prefetch,
+            Self::Poll { .. } | Self::Settle => 0,
+        }
+    }
+
     pub(super) fn has_acks(&self) -> bool {
-        matches!(self, Self::AckAndReceive(_) | Self::Settle)
+        matches!(self, Self::Receive { has_acks: true, .. } | Self::Settle)
     }
 
     pub(super) fn node(&self) -> Option<usize> {
@@ -88,6 +99,8 @@ pub(super) struct Load {
 pub(super) struct Planner {
     pub(super) prefetch: Prefetch,
     score: usize,
+    /// How many jobs that may be prefetched have come in a row under a backlog.
+    streak: usize,
     has_just_failed: bool,
     delivered_at: Option<Instant>,
     failed_at: Option<Instant>,
@@ -98,6 +111,7 @@ impl Planner {
         Self {
             prefetch,
             score: BACKLOG_SCORE,
+            streak: 0,
             has_just_failed: false,
             delivered_at: None,
             failed_at: None,
@@ -132,11 +146,16 @@ impl Planner {
             return None;
         }
         // A receive with acks cannot wait, so a worker that spreads uses it only under a backlog.
-        if load.has_acks && !load.acks_go_alone && (!spreads || self.has_backlog()) {
-            return Some(Request::AckAndReceive(self.prefetch.size(load, 1)));
+        let has_acks = load.has_acks && !load.acks_go_alone && (!spreads || self.has_backlog());
+        if let room @ 1.. = self.prefetch.job_room(self.streak) {
+            return self.prefetch.receive_jobs(load, room, has_acks);
         }
-        if !spreads && self.has_just_failed {
-            return Some(Request::Receive(self.prefetch.size(load, 1)));
+        if has_acks || !spreads && self.has_just_failed {
+            return Some(Request::Receive {
+                size: self.prefetch.size(load, 1),
+                prefetch: 0,
+                has_acks,
+            });
         }
         let spare = self.prefetch.concurrency.saturating_sub(load.runs);
         let polls_max = if spreads { spare.clamp(1, POLLS_MAX) } else { 1 };
@@ -151,7 +170,8 @@ impl Planner {
 
     /// Whether a second long poll could gain anything.
     pub(super) fn may_spread(&self) -> bool {
-        self.prefetch.is_divisible() && !(self.has_backlog() && self.prefetch.is_on())
+        let prefetches = self.prefetch.is_on() || self.prefetch.job_room(self.streak) > 0;
+        self.prefetch.is_divisible() && !(self.has_backlog() && prefetches)
     }
 
     pub(super) fn has_backlog(&self) -> bool {
@@ -160,16 +180,23 @@ impl Planner {
 
     pub(super) fn on_failure(&mut self, now: Instant) {
         self.has_just_failed = true;
+        self.streak = 0;
         self.failed_at = Some(now);
     }
 
-    /// Takes the result of any receive.
-    pub(super) fn on_response(&mut self, asked: usize, received: usize, now: Instant) {
+    /// Takes the result of any receive. `may_wait` says that its jobs could have been prefetched.
+    pub(super) fn on_response(&mut self, asked: usize, received: usize, may_wait: bool, now: Instant) {
         self.has_just_failed = false;
         self.score = if received >= asked.min(LARGE_RESPONSE) {
             (self.score + 1).min(2 * BACKLOG_SCORE)
         } else {
             self.score.saturating_sub(2)
+        };
+        let continues = may_wait && received > 0 && self.has_backlog();
+        self.streak = if continues {
+            self.streak.saturating_add(received)
+        } else {
+            0
         };
         if received > 0 {
             self.delivered_at = Some(now);

@@ -15,6 +15,9 @@ pub(super) const ORDERED_HORIZON: Duration = Duration::from_millis(500);
 /// Handlers have stalled if none finishes in this time plus twice their usual time.
 const STALL: Duration = Duration::from_millis(25);
 
+/// A prefetched job that has waited this long goes back, because it may have been cancelled.
+pub(super) const JOB_WAIT_MAX: Duration = Duration::from_millis(100);
+
 /// Messages in advance for each handler, however fast it is.
 const DEPTH_MAX: usize = 1_000;
 
@@ -46,6 +49,7 @@ pub(super) struct Prefetch {
     message_bytes: usize,
     handled: usize,
     handler_time: Duration,
+    round_trip: Option<Duration>,
 }
 
 impl Prefetch {
@@ -110,6 +114,38 @@ impl Prefetch {
         wanted.min(full)
     }
 
+    /// How many jobs to hold beyond one for each handler, after `streak` jobs that may be prefetched.
+    pub(super) fn job_room(&self, streak: usize) -> usize {
+        let horizon = (self.round_trip.unwrap_or_default() * 2).clamp(HORIZON, JOB_WAIT_MAX);
+        if self.fixed.is_some() || self.hints.may_prefetch || self.handler_time > horizon {
+            return 0;
+        }
+        let by_time = horizon.as_nanos() * self.concurrency as u128 / self.handler_time.as_nanos().max(1);
+        let held_max = MESSAGES_MAX.min(BYTES_MAX / self.message_bytes.max(1));
+        usize::try_from(by_time)
+            .unwrap_or(usize::MAX)
+            .min(self.concurrency * self.handled.min(DEPTH_MAX))
+            .min(streak / 2)
+            .min(held_max.saturating_sub(self.concurrency))
+    }
+
+    /// Acks need a request anyway, so they refill any room.
+    pub(super) fn receive_jobs(&self, load: &Load, room: usize, has_acks: bool) -> Option<Request> {
+        let asked: usize = load.open.iter().filter_map(Request::size).sum();
+        let messages = load.held.messages + asked;
+        let idle = self.concurrency.saturating_sub(messages);
+        let size = (self.concurrency + room)
+            .saturating_sub(messages)
+            .min(self.batch_max);
+        let is_due = idle > 0 || has_acks || size == self.batch_max;
+        let must_wait = self.concurrency == 1 && asked > 0 || load.held.bytes >= BYTES_MAX;
+        (is_due && !must_wait).then_some(Request::Receive {
+            size,
+            prefetch: size.saturating_sub(idle),
+            has_acks,
+        })
+    }
+
     fn size_for_batches(&self, size: usize, messages: usize) -> usize {
         let extra = self
             .fixed
@@ -158,6 +194,11 @@ impl Prefetch {
         self.message_bytes = message_bytes;
         self.is_unordered = !is_ordered;
         self.hints = hints;
+    }
+
+    /// The estimate rises slowly, because a long poll's time includes its wait.
+    pub(super) fn on_round_trip(&mut self, time: Duration) {
+        self.round_trip = Some(self.round_trip.map_or(time, |last| time.min(last * 6 / 5)));
     }
 
     pub(super) fn run_ended(&mut self, usage: Usage) {

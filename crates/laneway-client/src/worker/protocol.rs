@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use laneway_wire::limits::LANES_PER_POP_MAX;
 use laneway_wire::queues::{
-    Deliveries, Delivery, JobAck, ProgressChange, ProgressRequest, ReceiveOptions, SettleResponse,
+    Deliveries, Delivery, JobAck, JobReceiveRequest, ProgressChange, ProgressRequest, SettleResponse,
     SettleResult, WorkerHints,
 };
 use laneway_wire::{AckBatchRequest, AckItem, AckResult, AckStatus, Text};
@@ -71,6 +71,7 @@ impl Worker {
         self: &Arc<Self>,
         mut client: Client,
         count: usize,
+        prefetch: usize,
         one_per_group: bool,
         acks: &[Ack],
         wait: Duration,
@@ -79,17 +80,19 @@ impl Worker {
         client.worker = self.identity();
         let count = u32::try_from(count).expect("at most one batch");
         if self.queue.kind == Kind::Message {
-            let mut request = ReceiveOptions::default();
+            let mut request = JobReceiveRequest::default();
             request.max_messages = Some(count);
             request.one_per_group = one_per_group;
             request.wait_time = u32::try_from(wait.as_secs()).ok();
             request.visibility_timeout = Some(self.lease_seconds);
-            // The acks of a receive take no results.
+            request.prefetch = u32::try_from(prefetch).expect("at most one batch");
             let mut verdicts = None;
-            if acks.iter().any(Ack::has_results) {
-                verdicts = Some(Box::pin(self.ack(client.clone(), acks)).await?);
-            } else {
+            if !acks.iter().any(Ack::has_results) {
                 request.ack = receipts(acks);
+            } else if fit_in_receive(acks) {
+                request.results = with_results(acks);
+            } else {
+                verdicts = Some(Box::pin(self.ack(client.clone(), acks)).await?);
             }
             client.headers.extend_from_slice(&self.receive_headers);
             let path = self.queue.path("receive");
@@ -465,14 +468,19 @@ impl Lease {
 
 impl Ack {
     pub(super) fn has_results(&self) -> bool {
-        self.lease
-            .reports
-            .values()
-            .results
-            .range(self.messages.clone())
-            .next()
-            .is_some()
+        self.result_bytes() > 0
     }
+
+    fn result_bytes(&self) -> usize {
+        let values = self.lease.reports.values();
+        let results = values.results.range(self.messages.clone());
+        results.map(|(_, result)| result.get().len()).sum()
+    }
+}
+
+pub(super) fn fit_in_receive(acks: &[Ack]) -> bool {
+    let bytes: usize = acks.iter().map(Ack::result_bytes).sum();
+    bytes == 0 || bytes <= RESULTS_BYTES_MAX && acks.iter().all(|ack| ack.lease.hints.acks_take_results)
 }
 
 impl Run {

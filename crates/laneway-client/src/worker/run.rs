@@ -17,7 +17,7 @@ use super::concurrency::{Slot, Slots, Turn};
 use super::confirm::Confirmation;
 use super::details::Details;
 use super::message::{Content, Lease};
-use super::prefetch::Usage;
+use super::prefetch::{JOB_WAIT_MAX, Usage};
 use super::protocol::{Ack, Run};
 use super::retries::Retries;
 use super::suspects::{Admission, Guard, Isolation};
@@ -89,10 +89,12 @@ impl Run {
 }
 
 impl Shared {
-    /// Handles the runs of one response, and renews their leases until all are settled.
+    /// Handles the runs of one response, and renews their leases until all are settled. The first `idle` runs
+    /// have a free handler.
     pub(super) fn process(
         self: Arc<Self>,
         runs: Vec<Run>,
+        idle: usize,
         stall_timeout: Option<Duration>,
     ) -> impl Future<Output = Result<(), LanewayError>> {
         let (mut tasks, mut leases, received) = (JoinSet::new(), Vec::new(), Instant::now());
@@ -100,12 +102,21 @@ impl Shared {
         let gate = &self.worker.queue.cluster.gate;
         let gated = runs.iter().filter(|_| self.worker.batch_size.is_none());
         let mut admissions = Vec::from_iter(gated.map(|run| gate.admit(run, &self.slots))).into_iter();
-        for run in runs {
+        for (index, run) in runs.into_iter().enumerate() {
+            let hints = run.lease.hints;
+            let is_prefetched_job = index >= idle && self.worker.may_prefetch_jobs && !hints.may_prefetch;
+            let wait = match (is_prefetched_job, hints.may_prefetch_jobs) {
+                (false, _) => WAIT_MAX,
+                (true, true) => JOB_WAIT_MAX,
+                // Prefetched jobs have taken the handler that was meant for it.
+                (true, false) => Duration::ZERO,
+            };
             let mut runner = Runner {
                 shared: Arc::clone(&self),
                 usage: run.usage(),
                 lease: Arc::new(run.lease),
-                give_up_at: received + WAIT_MAX,
+                give_up_at: received + wait,
+                is_prefetched_job,
                 stall_timeout,
                 retries: Retries::default(),
                 handled: 0,
@@ -232,6 +243,7 @@ struct Runner {
     lease: Arc<Lease>,
     usage: Usage,
     give_up_at: Instant,
+    is_prefetched_job: bool,
     /// `None` if the run waits however long it takes, also beyond `give_up_at`.
     stall_timeout: Option<Duration>,
     /// Those of the message that started last.
@@ -293,8 +305,6 @@ impl Runner {
         let _slot = isolation.during(self.free_handler(turn)).await?;
         let queue = &shared.worker.queue;
         tracing::warn!(queue = %queue.name, id = messages[0].id, "job may be crashing its workers");
-        let is_last = messages[0].retries(&shared.worker).is_last();
-        self._protection = is_last.then(|| queue.cluster.gate.protect());
         let failure = isolation
             .during(Box::pin(self.handle_all(handler, messages)))
             .await;
@@ -389,7 +399,8 @@ impl Runner {
     async fn free_handler(&self, turn: Turn) -> Option<Slot> {
         tokio::select! {
             biased;
-            slot = turn => Some(slot),
+            // A handler that blocks the runtime also delays the timer.
+            slot = turn => (!self.is_prefetched_job || Instant::now() < self.give_up_at).then_some(slot),
             () = self.shared.reaches(Phase::Stopping) => None,
             () = self.has_waited_too_long() => None,
         }

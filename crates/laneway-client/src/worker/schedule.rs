@@ -17,7 +17,7 @@ use super::batch::Gatherer;
 use super::concurrency::Slots;
 use super::planner::{LONG_POLL, Load, Planner, Request};
 use super::prefetch::Prefetch;
-use super::protocol::{Ack, Run, Verdict};
+use super::protocol::{Ack, Run, Verdict, fit_in_receive};
 use super::run::{Handling, Phase, Progress, Shared};
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
@@ -50,11 +50,13 @@ enum Report {
 enum Event {
     Polled {
         request: Request,
+        took: Duration,
         runs: Vec<Run>,
         was_retried: bool,
     },
-    Acked {
+    Attempted {
         request: Request,
+        took: Duration,
         runs: Vec<Run>,
         undecided: Option<(Vec<Ack>, LanewayError)>,
     },
@@ -182,20 +184,22 @@ impl Scheduler {
             }
             Event::Polled {
                 request,
+                took,
                 runs,
                 was_retried,
             } => {
                 if was_retried {
                     self.planner.on_failure(Instant::now());
                 }
-                self.on_response(request, runs);
+                self.on_response(request, took, runs);
             }
-            Event::Acked {
+            Event::Attempted {
                 request,
+                took,
                 runs,
                 undecided,
             } => {
-                self.on_response(request, runs);
+                self.on_response(request, took, runs);
                 let Some((acks, error)) = undecided else { return };
                 if request != Request::Settle && error.outcome_unknown() {
                     self.planner.on_failure(Instant::now());
@@ -210,12 +214,22 @@ impl Scheduler {
         }
     }
 
-    fn on_response(&mut self, request: Request, runs: Vec<Run>) {
+    fn on_response(&mut self, request: Request, took: Duration, runs: Vec<Run>) {
         let index = self.load.open.iter().position(|open| *open == request);
         self.load.open.swap_remove(index.expect("it was started"));
         if let Some(asked) = request.size() {
             let received = runs.iter().map(|run| run.messages.len()).sum();
-            self.planner.on_response(asked, received, Instant::now());
+            let worker = &self.shared.worker;
+            // The jobs of a group would all wait for one handler.
+            let allows = |Run { lease, .. }: &Run| lease.hints.may_prefetch_jobs && !lease.is_ordered();
+            let may_wait = worker.may_prefetch_jobs
+                && runs.iter().all(allows)
+                && !worker.queue.cluster.gate.has_suspect();
+            self.planner
+                .on_response(asked, received, may_wait, Instant::now());
+            if received > 0 {
+                self.planner.prefetch.on_round_trip(took);
+            }
         }
         self.start_runs(runs);
     }
@@ -226,12 +240,13 @@ impl Scheduler {
         };
         let messages: usize = runs.iter().map(|run| run.messages.len()).sum();
         let bytes: usize = runs.iter().map(|run| run.usage().bytes).sum();
+        let idle = self.planner.prefetch.concurrency.saturating_sub(self.load.runs);
         self.load.runs += runs.len();
         self.load.held.messages += messages;
         self.load.held.bytes += bytes;
         let prefetch = &mut self.planner.prefetch;
         prefetch.on_delivery(bytes / messages, lease.is_ordered(), lease.hints);
-        let settled = Arc::clone(&self.shared).process(runs, prefetch.stall_timeout());
+        let settled = Arc::clone(&self.shared).process(runs, idle, prefetch.stall_timeout());
         self.tasks.spawn(async { settled.await.map(|()| Event::Settled) });
     }
 
@@ -243,19 +258,19 @@ impl Scheduler {
         loop {
             let next = ..self.count_next_acks();
             self.load.has_acks = !self.acks.is_empty();
-            // Results need a request of their own, for which the receive would wait.
-            self.load.acks_go_alone = may_spread && self.acks.range(next).any(Ack::has_results);
+            // The receive would wait for the request that such results need.
+            self.load.acks_go_alone = may_spread && !fit_in_receive(&self.acks.make_contiguous()[next]);
             let Some(request) = self.planner.next(&self.load, Instant::now()) else {
                 return self.start_report();
             };
             self.load.open.push(request);
-            if request.has_acks() {
+            if request.has_acks() || request.prefetch() > 0 {
                 let acks: Vec<_> = self.acks.drain(next).collect();
                 let is_prompt = may_spread && !self.planner.has_backlog();
-                let node = acks[0].lease.node.filter(|_| is_prompt);
+                let node = acks.first().and_then(|ack| ack.lease.node).filter(|_| is_prompt);
                 let worker = Arc::clone(&self.shared.worker);
                 self.tasks
-                    .spawn(send_acks(worker, node, acks, request, one_per_group));
+                    .spawn(attempt(worker, node, acks, request, one_per_group));
             } else {
                 self.tasks
                     .spawn(poll(Arc::clone(&self.shared), request, one_per_group));
@@ -300,7 +315,7 @@ async fn poll(shared: Arc<Shared>, request: Request, one_per_group: bool) -> Res
     let first_wait = request.node().map_or(Duration::ZERO, |_| LONG_POLL);
     let receive = |client, wait: Duration| {
         was_retried.store(wait.is_zero(), SeqCst);
-        worker.receive(client, asked, one_per_group, &[], wait)
+        worker.receive(client, asked, 0, one_per_group, &[], wait)
     };
     let cluster = &worker.queue.cluster;
     let node = cluster.choose_after_current(request.node().unwrap_or(0));
@@ -316,6 +331,7 @@ async fn poll(shared: Arc<Shared>, request: Request, one_per_group: bool) -> Res
     }
     Ok(Event::Polled {
         request,
+        took: started.elapsed(),
         runs,
         was_retried,
     })
@@ -324,7 +340,7 @@ async fn poll(shared: Arc<Shared>, request: Request, one_per_group: bool) -> Res
 /// Only a receive can carry the report. What it gets is given back, because the worker is stopping.
 async fn report_lost_receives(worker: Arc<Worker>) -> Result<Event, LanewayError> {
     let worker = &worker;
-    let receive = |client| worker.receive(client, 1, false, &[], Duration::ZERO);
+    let receive = |client| worker.receive(client, 1, 0, false, &[], Duration::ZERO);
     let deadline = Some(Instant::now() + REPORT_RETRIES);
     let report = Box::pin(worker.queue.cluster.retry(None, deadline, receive));
     let Ok(Ok((runs, _))) = timeout(REPORT_TIMEOUT, report).await else {
@@ -335,8 +351,8 @@ async fn report_lost_receives(worker: Arc<Worker>) -> Result<Event, LanewayError
     Ok(Event::Reported(Some(runs)))
 }
 
-/// Makes the first attempt.
-async fn send_acks(
+/// Makes a request with acks or prefetch. Only its acks are repeated, because the rest may be refused again.
+async fn attempt(
     worker: Arc<Worker>,
     node: Option<usize>,
     mut acks: Vec<Ack>,
@@ -344,12 +360,20 @@ async fn send_acks(
     one_per_group: bool,
 ) -> Result<Event, LanewayError> {
     let cluster = &worker.queue.cluster;
+    let started = Instant::now();
     let (worker, sent) = (&worker, &acks);
     let send = |client: Client| async move {
         match request.size() {
             Some(count) => {
                 worker
-                    .receive(client, count, one_per_group, sent, Duration::ZERO)
+                    .receive(
+                        client,
+                        count,
+                        request.prefetch(),
+                        one_per_group,
+                        sent,
+                        Duration::ZERO,
+                    )
                     .await
             }
             None => Ok((Vec::new(), worker.ack(client, sent).await?)),
@@ -360,8 +384,9 @@ async fn send_acks(
         Err(error) => (Vec::new(), Some(error)),
     };
     let undecided = error.map(|error| (acks, error));
-    Ok(Event::Acked {
+    Ok(Event::Attempted {
         request,
+        took: started.elapsed(),
         runs,
         undecided,
     })
@@ -377,8 +402,9 @@ async fn retry_acks(worker: Arc<Worker>, acks: Vec<Ack>, error: LanewayError) ->
         *lock() = acks;
         result
     };
-    // Acks that made a receive too large are split when they go alone.
-    let failed = Some(error).filter(|error| !error.is_too_large());
+    // Acks that made a receive too large are split when they go alone. An older broker refuses a
+    // receive with results or prefetch.
+    let failed = Some(error).filter(|error| !matches!(error.status(), Some(400 | 413)));
     worker.queue.cluster.retry(failed, None, attempt).await?;
     Ok(Event::Settled)
 }

@@ -18,12 +18,16 @@ use super::protocol::Run;
 /// How long a job that was turned away stays hidden, so that the worker does not spin on it.
 const DEFERRAL: Duration = Duration::from_secs(1);
 
+/// The gate opens this much early, or the jobs that it turned away would just miss it.
+const MARGIN: Duration = Duration::from_millis(100);
+
 /// Counts the guards that it has given out and that are still alive.
 type Count = watch::Sender<()>;
 pub(super) type Guard = watch::Receiver<()>;
 
 #[derive(Default)]
 pub(crate) struct Gate {
+    suspects: Count,
     /// The suspects that keep the gate closed.
     isolated: Count,
     /// The runs that a crash would harm.
@@ -41,13 +45,13 @@ pub(super) struct Isolation {
     gate: Arc<Gate>,
     limit: Duration,
     guard: Option<Guard>,
+    _held: Guard,
 }
 
 impl Gate {
     pub(super) fn admit(self: &Arc<Self>, run: &Run, slots: &Arc<Slots>) -> (Admission, Option<Guard>) {
-        let is_last = |message: &Content| message.retries(&run.lease.worker).is_last();
         let limit = run.isolation_limit();
-        if limit.is_none() && !run.is_split_off && !run.messages.iter().any(is_last) {
+        if limit.is_none() && !run.is_split_off && !run.has_last_attempt() {
             return (Admission::Start(slots.queue()), None);
         }
         // Each guard is taken before its check, because another worker may admit a run at the same time.
@@ -58,6 +62,7 @@ impl Gate {
         let isolation = limit.map(|limit| Isolation {
             gate: Arc::clone(self),
             limit,
+            _held: self.suspects.subscribe(),
             guard: Some(self.isolated.subscribe()),
         });
         match (isolation, self.isolated.receiver_count()) {
@@ -65,6 +70,10 @@ impl Gate {
             (None, 0) => (Admission::Start(slots.queue()), protection),
             _ => (Admission::Release(DEFERRAL), protection),
         }
+    }
+
+    pub(super) fn has_suspect(&self) -> bool {
+        !self.suspects.is_closed()
     }
 
     /// Delays the start of suspects until the guard is dropped.
@@ -82,7 +91,7 @@ impl Isolation {
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         self.guard = Some(self.gate.isolated.subscribe());
         let mut work = pin!(work);
-        if let Ok(output) = timeout(self.limit, &mut work).await {
+        if let Ok(output) = timeout(self.limit - MARGIN, &mut work).await {
             return output;
         }
         self.guard.take();
@@ -91,11 +100,17 @@ impl Isolation {
 }
 
 impl Run {
+    fn has_last_attempt(&self) -> bool {
+        let is_last = |message: &Content| message.retries(&self.lease.worker).is_last();
+        self.messages.iter().any(is_last)
+    }
+
     /// `None` unless it has a suspect. The limit grows, so that a job that crashes late is isolated too.
     fn isolation_limit(&self) -> Option<Duration> {
         let jobs = self.messages.iter().filter_map(|message| message.job.as_ref());
         let seconds = match jobs.filter_map(|job| job.expiries).max()? {
             0 | 1 => return None,
+            _ if self.has_last_attempt() => 60,
             2 => 1,
             3 => 10,
             _ => 60,

@@ -4,6 +4,7 @@
 mod application;
 mod broker;
 pub(crate) mod network;
+mod prefetch;
 mod programs;
 mod rules;
 
@@ -64,9 +65,30 @@ fn draw(random: &mut StdRng) -> Scenario {
             scenario.events.push((pause, draw_event(random)));
         }
     }
+    if random.random() {
+        add_backlog(random, &mut scenario);
+    }
     // Only a later version of the application knows the new jobs.
     scenario.events.push((seconds(1), Event::Deploy));
     scenario
+}
+
+/// Puts quick jobs first, so that the other jobs and the first event meet a worker that prefetches.
+fn add_backlog(random: &mut StdRng, scenario: &mut Scenario) {
+    let quick = Plan {
+        takes: Duration::from_millis(pick(random, &[0, 2, 10])),
+        has_result: random.random(),
+        ..Plan::default()
+    };
+    scenario.jobs.splice(..0, [quick; 80]);
+    for (_, event) in &mut scenario.events {
+        if let Event::Cancel(index) = event {
+            *index += 80;
+        }
+    }
+    if let Some((pause, _)) = scenario.events.first_mut() {
+        *pause = Duration::from_millis(random.random_range(10..100));
+    }
 }
 
 fn draw_job(random: &mut StdRng) -> Plan {
@@ -89,6 +111,7 @@ fn draw_job(random: &mut StdRng) -> Plan {
                 Limit::DeclaredOne,
             ],
         ),
+        child: None,
         has_group: random.random_ratio(1, 6),
         is_unique: random.random_ratio(1, 4),
         is_new: random.random_ratio(1, 8),
@@ -99,11 +122,12 @@ fn draw_job(random: &mut StdRng) -> Plan {
 
 fn draw_event(random: &mut StdRng) -> Event {
     use Fault::{CutOff, Late, Lost, LowDisk, NoQuorum, Overloaded, Silent, SmallProxy};
-    match random.random_range(0..9) {
+    match random.random_range(0..10) {
         0 => Event::Deploy,
         1 => Event::Cancel(random.random_range(0..24)),
         2 => Event::Concurrency(random.random_range(1..16)),
-        3..6 => Event::Fault(
+        3 => Event::Downgrade,
+        4..7 => Event::Fault(
             pick(random, &[Overloaded, NoQuorum, Lost, Late, Silent]),
             seconds(3),
         ),

@@ -33,8 +33,11 @@ fn requests(texts: &Value) -> Vec<Request> {
             size: size.parse().unwrap(),
             node: node.parse().unwrap(),
         },
-        ["receive", size] => Request::Receive(size.parse().unwrap()),
-        ["ackAndReceive", size] => Request::AckAndReceive(size.parse().unwrap()),
+        [kind @ ("receive" | "ackAndReceive"), size, ref prefetch @ ..] => Request::Receive {
+            size: size.parse().unwrap(),
+            prefetch: prefetch.first().map_or(0, |count| count.parse().unwrap()),
+            has_acks: kind == "ackAndReceive",
+        },
         ["settle"] => Request::Settle,
         _ => panic!("unknown request {text}"),
     };
@@ -46,8 +49,16 @@ fn apply(planner: &mut Planner, event: &Value, start: Instant) {
     match event["event"].as_str().unwrap() {
         "response" => {
             let messages = read(&event["messages"]);
-            planner.on_response(read(&event["asked"]), messages, at);
+            planner.on_response(
+                read(&event["asked"]),
+                messages,
+                read(&event["mayPrefetchJobs"]),
+                at,
+            );
             if let Some(bytes) = read::<usize>(&event["bytes"]).checked_div(messages) {
+                planner
+                    .prefetch
+                    .on_round_trip(Duration::from_millis(read(&event["ms"])));
                 let mut hints = WorkerHints::default();
                 hints.may_prefetch = read(&event["mayPrefetch"]);
                 hints.one_per_group = read(&event["onePerGroup"]);
@@ -106,7 +117,7 @@ fn plan(case: &Value, event_defaults: &Value) -> Vec<Request> {
 #[test]
 fn shared_cases_pass() {
     let file = shared();
-    for case in list(&file["cases"]) {
+    for case in list(&file["cases"]).iter().chain(list(&file["jobCases"])) {
         let case = with_defaults(case, &file["defaults"]["case"]);
         let expected = &case["expect"];
         let expected = requests(expected.get("rust").unwrap_or(expected));

@@ -25,12 +25,25 @@ pub(super) fn with_broker<T>(action: impl FnOnce(&mut Broker) -> T) -> T {
     BROKER.with_borrow_mut(action)
 }
 
+/// The deliveries that a request settles or renews.
+pub(super) fn items(body: &Value) -> &[Value] {
+    let list = ["receipts", "ack", "results"]
+        .into_iter()
+        .find_map(|field| body[field].as_array());
+    list.map_or(&[], Vec::as_slice)
+}
+
 #[derive(Default)]
 pub(super) struct Broker {
     pub(super) jobs: Vec<Job>,
     pub(super) fault: Option<Fault>,
     pub(super) backoff_seconds_max: u64,
     pub(super) running_max: usize,
+    pub(super) leased_max: usize,
+    /// The last part of each request's path.
+    pub(super) requests: Vec<String>,
+    /// It knows neither results in receives nor prefetch.
+    pub(super) is_older: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -49,6 +62,7 @@ pub(super) struct Job {
     pub(super) plan: Plan,
     pub(super) state: State,
     pub(super) attempts: u32,
+    pub(super) deliveries: u32,
     pub(super) expiries: u32,
     pub(super) unknown_nacks: u32,
     pub(super) is_unconfirmed: bool,
@@ -56,7 +70,6 @@ pub(super) struct Job {
     /// What the worker asked for in its last nack.
     pub(super) nack_delay: Option<u64>,
     pub(super) history: History,
-    deliveries: u32,
     receipt: String,
     receive_id: String,
     start_returns: u32,
@@ -92,20 +105,42 @@ impl Broker {
 
     pub(super) fn receive(&mut self, body: &Value, headers: &HeaderMap) -> Value {
         let header = |name| headers.get(name).map_or("", |value| value.to_str().unwrap());
-        let acks = self.settle_all("ack", body["ack"].as_array().map_or(&[], Vec::as_slice));
-        let mut messages = Vec::new();
-        let now = Instant::now();
-        for (index, job) in self.jobs.iter_mut().enumerate() {
+        let acks = self.settle_all("ack", items(body));
+        for job in &mut self.jobs {
             if job.is_leased() && header(LOST_RECEIVES_HEADER).contains(&job.receive_id) {
                 job.release(0);
             }
-            if job.is_ready(now) && body["maxMessages"] != messages.len() {
-                job.receive_id = header(RECEIVE_ID_HEADER).to_owned();
-                job.renew(body);
-                messages.push(job.deliver(index, header(JOB_ATTEMPTS_HEADER)));
-            }
         }
-        json!({"messages": messages, "acks": acks, "hints": {"mayPrefetch": false, "needsBackoff": false}})
+        let count = |field| usize::try_from(body[field].as_u64().unwrap_or(0)).unwrap();
+        let now = Instant::now();
+        let ready = self
+            .jobs
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, job)| job.is_ready(now));
+        let mut jobs: Vec<_> = ready.take(count("maxMessages")).collect();
+        let declared = header(JOB_ATTEMPTS_HEADER);
+        let may_wait = !self.is_older
+            && jobs
+                .iter()
+                .all(|(_, job)| job.attempts == 0 && !job.plan.is_unique && job.known_limit(declared) >= 5);
+        if !may_wait {
+            jobs.truncate(count("maxMessages") - count("prefetch"));
+        }
+        let mut messages = Vec::new();
+        for (index, job) in jobs {
+            job.receive_id = header(RECEIVE_ID_HEADER).to_owned();
+            job.renew(body);
+            messages.push(job.deliver(index, declared));
+        }
+        self.leased_max = self
+            .leased_max
+            .max(self.jobs.iter().filter(|job| job.is_leased()).count());
+        let hints = json!({
+            "mayPrefetch": false, "needsBackoff": false,
+            "acksTakeResults": !self.is_older, "mayPrefetchJobs": may_wait,
+        });
+        json!({"messages": messages, "acks": acks, "hints": hints})
     }
 
     pub(super) fn settle_all(&mut self, verb: &str, items: &[Value]) -> Vec<Value> {
@@ -160,15 +195,20 @@ impl Job {
         }
     }
 
-    fn deliver(&mut self, index: usize, declared: &str) -> Value {
+    fn known_limit(&self, declared: &str) -> u32 {
         let name = self.plan.name();
         let declared = declared
             .split('&')
             .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok());
+        self.sent_limit().or(declared).unwrap_or(QUEUE_ATTEMPTS)
+    }
+
+    fn deliver(&mut self, index: usize, declared: &str) -> Value {
+        let name = self.plan.name();
         self.attempts += 1;
         self.deliveries += 1;
         self.receipt = format!("{index}.{}", self.deliveries);
-        self.is_unconfirmed = self.attempts >= self.sent_limit().or(declared).unwrap_or(QUEUE_ATTEMPTS);
+        self.is_unconfirmed = self.attempts >= self.known_limit(declared);
         self.on_delivery();
         json!({
             "messageId": index.to_string(), "body": index.to_string(), "attributes": {"job": name},

@@ -6,7 +6,7 @@ use reqwest::{Request, Response};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::broker::{TICK, with_broker};
+use super::broker::{Job, TICK, items, with_broker};
 use super::seconds;
 use crate::ClientError;
 
@@ -52,7 +52,7 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
     let verb = request.url().path().rsplit('/').next().unwrap();
     let bytes = request.body().and_then(reqwest::Body::as_bytes);
     let body: Value = serde_json::from_slice(bytes.unwrap_or(b"{}")).unwrap();
-    let items = body["receipts"].as_array().map_or(&[][..], Vec::as_slice);
+    let items = items(&body);
     let has_value = |item: &Value| !item["result"].is_null() || !item["progress"].is_null();
     let refuse = |status, code| {
         Some((
@@ -62,6 +62,12 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
     };
     let deadline = Instant::now() + seconds(body["waitTime"].as_u64().unwrap_or(0));
     sleep(LATENCY).await;
+    with_broker(|broker| broker.requests.push(verb.to_owned()));
+    let is_new = body["results"].is_array() || body["prefetch"].is_number();
+    assert!(!is_new || body["waitTime"] == 0, "{body}");
+    if is_new && with_broker(|broker| broker.is_older) {
+        return refuse(400, "invalid_request");
+    }
     let response = loop {
         match with_broker(|broker| broker.fault) {
             Some(Fault::Overloaded) => return refuse(429, "overloaded"),
@@ -92,11 +98,7 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
         _ => sleep(LATENCY).await,
     }
     for message in response["messages"].as_array().into_iter().flatten() {
-        with_broker(|broker| {
-            broker
-                .leased(&message["receipt"])
-                .map(|job| job.history.is_held = true)
-        });
+        with_broker(|broker| broker.leased(&message["receipt"]).map(Job::on_arrival));
     }
     Some((200, response))
 }

@@ -28,11 +28,12 @@ fn ends(scenario: Scenario) -> Vec<(State, u32)> {
 #[test]
 fn only_the_job_that_crashes_is_a_dead_letter() {
     // A neighbour loses attempts until the isolation covers both its run and the crash.
-    for (crashing, has_group, takes, attempts_max) in [
-        (0, false, 500, 3),
-        (5, false, 5_000, 4),
-        (1, true, 5_000, 4),
-        (3, false, 40_000, 5),
+    for (crashing, has_group, takes, limit, attempts_max) in [
+        (0, false, 500, 10, 3),
+        (0, false, 2_000, 3, 3),
+        (5, false, 2_000, 3, 3),
+        (1, true, 5_000, 10, 4),
+        (3, false, 40_000, 10, 5),
     ] {
         let takes = Duration::from_millis(takes);
         let mut jobs = vec![
@@ -40,14 +41,15 @@ fn only_the_job_that_crashes_is_a_dead_letter() {
                 has_group,
                 sent_at: seconds(1),
                 takes,
-                limit: Limit::Sent(attempts_max),
+                limit: Limit::Sent(limit),
                 ..Plan::default()
             };
             8
         ];
         jobs[crashing] = Plan {
             action: Action::Crash,
-            takes: takes / 2,
+            // The model has no jitter, so a crash on a whole second would always hit the deferred jobs.
+            takes: takes / 3,
             limit: Limit::Queue,
             ..jobs[0]
         };
@@ -60,6 +62,11 @@ fn only_the_job_that_crashes_is_a_dead_letter() {
         scenario.concurrency = 64;
         for (index, job) in scenario.run().jobs.iter().enumerate() {
             assert_eq!(job.state == Dead, index == crashing, "{job:?}");
+            // A later job can be on its way to the worker during any crash.
+            assert!(
+                index == crashing || index >= 8 || job.attempts <= attempts_max,
+                "{job:?}"
+            );
         }
     }
 }

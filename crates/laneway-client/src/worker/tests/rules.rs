@@ -13,10 +13,11 @@ use super::seconds;
 /// Covers a request that times out, and then a retry or the next renewal.
 const DELAY_MAX: Duration = seconds(22);
 
+const WAIT_MAX: Duration = Duration::from_millis(100);
+
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) starts: u32,
-    pub(super) started_at: Option<Instant>,
     pub(super) returns: u32,
     pub(super) running: usize,
     /// The worker has received the delivery, and could keep its lease.
@@ -60,14 +61,27 @@ impl Job {
     pub(super) fn on_delivery(&mut self) {
         self.history.is_held = false;
         self.history.outcome = None;
+    }
+
+    pub(super) fn on_arrival(&mut self) {
+        self.history.is_held = true;
         self.history.delivered_at = Some(Instant::now());
     }
 
     pub(super) fn on_start(&mut self, is_as_sent: bool) {
         self.history.starts += 1;
-        self.history.started_at = Some(Instant::now());
         self.history.running += 1;
         self.require(is_as_sent, "3: the message has changed");
+        // Only a group, a confirmation or the gate for suspects may delay a start.
+        let may_wait = self.plan.has_group || self.is_last_attempt() || self.expiries >= 2;
+        let is_prompt = self
+            .history
+            .delivered_at
+            .is_some_and(|at| at.elapsed() <= WAIT_MAX);
+        self.require(
+            may_wait || is_prompt || !self.history.is_held,
+            "prefetch: it started after a long wait",
+        );
         let allowed = self.limit() + self.history.free_starts;
         self.require(self.history.starts <= allowed, "5: too many starts");
     }
