@@ -17,6 +17,7 @@ pub(crate) const PYTHON: &str = "crates/clients/python";
 pub(crate) const TYPESCRIPT: &str = "crates/clients/typescript";
 pub(crate) const AGENTS: &str = "chaos-tests/clients/libraries";
 
+const BENCHMARK: &str = "chaos-tests/clients/first_job";
 const DJANGO_PYTHONS: [&str; 3] = ["python3.12", "python3.13", "python3.14"];
 /// The oldest supported Celery and the one that most applications pin, each with its kombu. The newest is in
 /// `requirements-dev.txt`.
@@ -190,15 +191,17 @@ pub(crate) fn pytest(binary: &Path) -> Result<Command> {
 fn check_python(binary: &Path) -> Result<()> {
     run_generator(python_module("scripts.generate"), binary, &["--check"])?;
     let agent = repo::root().join(AGENTS).join("agent.py");
+    let programs = [agent, repo::root().join(BENCHMARK)];
     let options = ["--no-cache", "--config", "pyproject.toml", "."];
-    run(python_module("ruff").arg("check").args(options).arg(&agent))?;
+    run(python_module("ruff").arg("check").args(options).args(&programs))?;
     run(python_module("ruff")
         .args(["format", "--check"])
         .args(options)
-        .arg(&agent))?;
+        .args(&programs))?;
     run(python_module("mypy")
         .args(["--strict", "--cache-dir"])
-        .args([folder().join("mypy"), agent])
+        .arg(folder().join("mypy"))
+        .args(&programs)
         .args(["src", "examples", "scripts", "tests/typed_program.py"]))?;
     run(&mut pytest(binary)?)?;
 

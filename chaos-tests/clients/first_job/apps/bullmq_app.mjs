@@ -1,0 +1,23 @@
+import { Queue, QueueEvents, Worker } from 'bullmq';
+
+import { work } from './handler.mjs';
+
+const { hostname, port } = new URL(process.env.REDIS_URL ?? '');
+const connection = { host: hostname, port: Number(port) };
+const queue = new Queue('jobs', { connection });
+/** @type {QueueEvents | undefined} */
+let events;
+
+/** @param {number} ms */
+export const send = (ms) => queue.add('task', { ms });
+
+/** @type {(count: number, ms: number) => Promise<unknown>} */
+export const bulk = (count, ms) => queue.addBulk(Array.from({ length: count }, () => ({ name: 'task', data: { ms } })));
+
+export async function call() {
+  events ??= new QueueEvents('jobs', { connection });
+  await events.waitUntilReady();
+  await (await send(0)).waitUntilFinished(events);
+}
+
+if (process.argv[2] === 'work') new Worker('jobs', (job) => work(job.data), { connection, concurrency: 8 });

@@ -1,0 +1,2 @@
+INSTALLED_APPS = ["laneway.django"]
+TASKS = {"default": {"BACKEND": "laneway.django.tasks.Backend"}}

@@ -1,0 +1,24 @@
+from handler import work
+
+import laneway
+
+
+@laneway.Client().message_queue("jobs").job
+def task(job: laneway.Job, ms: int) -> int:
+    return work(ms)
+
+
+send = task.send
+
+
+def bulk(count: int, ms: int) -> None:
+    # A baseline before 0.8 lacks it.
+    if hasattr(task, "send_many"):
+        task.send_many([{"ms": ms}] * count)
+    else:
+        for _ in range(count):
+            send(ms)
+
+
+def call() -> None:
+    send(0).result()
