@@ -39,7 +39,8 @@ def test_a_refused_sleep_or_result_fails_only_its_job(proxy, proxied, name):
     sleeps, returns = queue.job(approve), queue.job(name="returns")(lambda job: 1)
     queue.create(fifo=True)
     error = {"code": "payload_too_large", "message": "above 64 KiB", "retryable": False}
-    proxy.fail_once("/ack", lambda _: (200, json.dumps({"results": [{"error": error}]}).encode()))
+    refusal = {"acks": [{"error": error}], "results": [{"error": error}], "messages": []}
+    proxy.fail_once('"result":', lambda _: (200, json.dumps(refusal).encode()))
     with working(queue):
         for job, text in [(sleeps, "cannot sleep"), (returns, "above 64 KiB")]:
             with pytest.raises(laneway.JobError, match=text):
