@@ -15,7 +15,8 @@ export const send = (ms) => queue.add('task', { ms });
 export const bulk = (count, ms) => queue.addBulk(Array.from({ length: count }, () => ({ name: 'task', data: { ms } })));
 
 export async function call() {
-  events ??= new QueueEvents('jobs', { connection });
+  // By default it skips the events before its first read, which can include the first result.
+  events ??= new QueueEvents('jobs', { connection, lastEventId: String(Date.now() - 1) });
   await events.waitUntilReady();
   await (await send(0)).waitUntilFinished(events);
 }
