@@ -172,7 +172,9 @@ class Simulation:
         def is_open():
             return not process.ended.is_set() and self.down_until <= self.loop.now <= deadline
 
-        # Faults in a row would amount to being cut off.
+        # Faults in a row would amount to being cut off, and a worker that stops may have only one more try.
+        if process.is_stopping:
+            self.fault_at = max(self.fault_at, self.down_until + 2)
         if self.faults and self.loop.now >= self.fault_at and self.random.random() < 0.3:
             fault = self.random.choice(self.faults)
             self.fault_at = self.loop.now + (8 if fault == "late" else 1)

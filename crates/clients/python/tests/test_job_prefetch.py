@@ -60,6 +60,14 @@ def test_a_job_that_is_cancelled_behind_a_slow_one_does_not_start(act):
     assert {each.attempts for each in others} == {1}
 
 
+def test_a_job_without_the_hint_goes_back_if_its_handler_is_gone():
+    jobs = many(7, "return", 0.01, unique=True, due=0.5)
+    simulation = Simulation([Record("return", 0.3), *jobs])
+    simulation.loop.call_at(0.2, lambda: simulation.process.workers[0].set_concurrency(1))
+    simulation.run()
+    assert Counter(each.deliveries[0].end for each in jobs) == {"ack": 1, "release": 6}
+
+
 def test_an_older_cluster_takes_over():
     Simulation(jobs := many(200, "return", 0.01), [(0.1, "restore_older")]).run()
     assert prefetched(jobs) and {(each.state, len(runs(each))) for each in jobs} == {("succeeded", 1)}

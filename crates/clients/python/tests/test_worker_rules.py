@@ -48,7 +48,7 @@ def scenario(seed):
     events = [(draw.uniform(0.1, draw.choice([1, 8, 40])), name) for name in names]
     if draw.random() < 0.4:
         # A backlog of quick jobs makes the worker prefetch when it meets the others.
-        records[:0] = many(60, "return", draw.choice([0, 0.01]))
+        records[:0] = many(60, "return", draw.choice([0, 0.01])) + many(draw.choice([0, 30]), "return", 0.2)
         events += [(draw.uniform(0.03, 0.1), name) for name in some(["kill", "deploy", "restore_older"], 0.2)]
     simulation = Simulation(records, events, some([413, 429, 503, 507, "lost", "late"]), seed)
     simulation.has_threads = set(BLOCKING).isdisjoint(acts) and draw.random() < 0.5
