@@ -17,7 +17,7 @@ import { reidentify } from './worker/identity.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { type Observer, Outcomes, RELEASE } from './worker/outcomes.js';
 import { Planner, type ReceiveRequest, type Request } from './worker/planner.js';
-import { Prefetch } from './worker/prefetch.js';
+import { JOB_WAIT_MS_MAX, Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
 import { type Batch, type Ending, type Received, type Source, toBatches } from './worker/source.js';
 import { Stalls, catchUp } from './worker/stalls.js';
@@ -30,6 +30,8 @@ const UNSETTLED_MAX = 10_000;
 const HOLD_MS_MAX = 5_000;
 /** Handlers that never wait for I/O would otherwise keep timers, signals and responses from being processed. */
 const TURN_MS_MAX = 20;
+/** While jobs end in every turn of the event loop, their acks wait this long to fill a request. */
+const GATHER_MS_MAX = 10;
 /** A poll gets this time to respond before a stop aborts it, because a broker before 0.6 ignores lost receives. */
 const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
@@ -92,6 +94,8 @@ export class QueueWorker<R> implements Worker {
   readonly #open = new Map<Request, AbortController | undefined>();
   /** Counts the calls of the handler that have ended. */
   #handled = 0;
+  #handledAtPump = 0;
+  #gatherUntil: number | undefined;
   #stallTimer: NodeJS.Timeout | undefined;
   #receiveFailures = 0;
   #receiveAt = 0;
@@ -190,10 +194,21 @@ export class QueueWorker<R> implements Worker {
   #pump(): void {
     this.#turnAt = performance.now();
     this.#startHandlers();
+    if (this.#gathersAcks()) return this.#schedule();
+    this.#gatherUntil = undefined;
     for (let request = this.#plan(); request; request = this.#plan()) void this.#start(request);
     if (this.#stoppedAt === undefined || [...this.#open.keys()].some(({ kind }) => kind !== 'settle')) return;
     if (this.#source.hasLostReceives && !this.#fatal && this.#turnAt < this.#reportUntil) this.#reportLostReceives();
     else if (this.#leases.size + this.#running.size === 0) this.#finish?.();
+  }
+
+  /** In the worker command, even a job that never waits takes a turn. A slow one delays acks by only one more. */
+  #gathersAcks(): boolean {
+    const hasProgress = this.#handled > this.#handledAtPump;
+    this.#handledAtPump = this.#handled;
+    if (!hasProgress || !this.#planner.prefetchesJobs || this.#running.size === 0 || this.#settler.fillsRequest)
+      return false;
+    return this.#turnAt < (this.#gatherUntil ??= this.#turnAt + GATHER_MS_MAX);
   }
 
   /** An aborted poll may have leased messages. Only a receive can report it, and what that gets is given back. */
@@ -283,6 +298,7 @@ export class QueueWorker<R> implements Worker {
     try {
       const received = await this.#source.receive({
         limit: request.size,
+        prefetch: request.kind === 'poll' ? undefined : request.prefetch,
         onePerGroup: this.#prefetch.wantsOnePerGroup,
         acks,
         waitMs: poll ? TUNING.longPollMs : 0,
@@ -292,7 +308,8 @@ export class QueueWorker<R> implements Worker {
       const { deliveries, verdicts } = received;
       this.#settler.apply(acks, verdicts);
       this.#receiveFailures = 0;
-      this.#planner.noteResponse(request.size, deliveries.length, performance.now());
+      received.mayPrefetchJobs &&= !this.#settings.gate?.hasSuspect;
+      this.#planner.noteResponse(request.size, deliveries.length, performance.now(), received.mayPrefetchJobs);
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
       if (deliveries.length > 0) this.#accept(received, requestedAt);
@@ -312,7 +329,7 @@ export class QueueWorker<R> implements Worker {
     }
   }
 
-  #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
+  #accept({ deliveries, bytes, hints, mayPrefetchJobs }: Received<R>, requestedAt: number): void {
     const batches = toBatches(deliveries, !hints?.unorderedGroups);
     this.#outcomes.needsBackoff = hints?.needsBackoff ?? false;
     const isOrdered = batches[0]?.lane !== undefined;
@@ -328,6 +345,13 @@ export class QueueWorker<R> implements Worker {
       for (const batch of this.#settings.gate?.admit(batches) ?? []) this.#giveBack(batch, DEFER_MS);
     this.#turnAt = performance.now();
     this.#startHandlers();
+    if (mayPrefetchJobs !== undefined && this.#prefetch.adapts && !hints?.mayPrefetch && !isOrdered) {
+      for (const batch of batches) {
+        if (mayPrefetchJobs) batch.isPrefetchedJob = this.#ready.has(batch);
+        // Prefetched jobs may have taken its handler, and it cannot afford a crash while it waits.
+        else if (!this.#settings.gate?.holds(batch)) this.#giveBack(batch);
+      }
+    }
     this.#watchForStall();
   }
 
@@ -469,8 +493,8 @@ export class QueueWorker<R> implements Worker {
   }
 
   #isOverdue(batch: Batch<R>, now: number): boolean {
-    if (now - batch.receivedAt <= HOLD_MS_MAX || !this.#prefetch.adapts || this.#settings.gate?.holds(batch))
-      return false;
+    const holdMs = batch.isPrefetchedJob ? JOB_WAIT_MS_MAX : HOLD_MS_MAX;
+    if (now - batch.receivedAt <= holdMs || !this.#prefetch.adapts || this.#settings.gate?.holds(batch)) return false;
     this.#prefetch.reset();
     return true;
   }

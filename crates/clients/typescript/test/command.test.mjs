@@ -10,7 +10,7 @@ import { fileURLToPath } from 'node:url';
 
 import { RawJson } from 'laneway';
 
-import { connect, until, url } from './support.mjs';
+import { connect, range, until, url } from './support.mjs';
 
 const BIN = fileURLToPath(new URL('../dist/bin.js', import.meta.url));
 const MODULES = fileURLToPath(new URL('modules', import.meta.url));
@@ -93,6 +93,15 @@ for (const mode of ['--concurrency', '--processes']) {
     await assert.rejects(handles[0].result(), { error: 'interrupted by shutdown' });
   });
 }
+
+test('it logs each outcome of a backlog', async (t) => {
+  const worker = start(t, 'jobs.mjs');
+  const handles = await Promise.all(range(300).map(() => worker.send('pid')));
+  const line = /^\S+Z INFO succeeded queue=\S+ job=pid id=(\S+) attempt=1 seconds=\d+\.\d{3}$/gm;
+  const logged = () => Array.from(worker.log.matchAll(line), ([, id]) => id);
+  await until(() => logged().length >= handles.length);
+  assert.deepEqual(logged().sort(), handles.map(({ id }) => id).sort());
+});
 
 test('an unhandled rejection fails only its job, and another uncaught error ends the process', async (t) => {
   const worker = start(t, 'jobs.mjs');

@@ -11,6 +11,8 @@ const simulate = (plan) => new World(plan).run();
 const states = ({ broker }) => broker.jobs.map(({ state }) => state);
 const verbs = ({ broker }) => [...broker.leases.values()].map(({ verb }) => verb);
 const peak = (runs) => Math.max(...runs.map(({ beside }) => beside + 1));
+const QUICK = { does: 'wait', ms: 5 };
+const prefetches = ({ requests }) => requests.some(({ json }) => json.prefetch);
 const kill = (world) => world.crash();
 
 /** Each seed uses only some handlers and faults, because all together would hide each other. */
@@ -48,8 +50,31 @@ function draw(seed) {
   };
 }
 
-for (const seed of LANEWAY_TEST_SEED ? [LANEWAY_TEST_SEED] : Array(Number(LANEWAY_TEST_SEEDS)).keys())
+/** A backlog of quick jobs, which the worker prefetches, with a few others among them. */
+function drawBacklog(seed) {
+  const random = seededRandom(`backlog ${seed}`);
+  const pick = (values) => values[Math.floor(random() * values.length)];
+  const other = () => ({
+    does: pick(['wait', 'wait', 'retryAfter', 'deadLetter', 'sleep', 'postpone']),
+    ms: pick([5, 60, 500]),
+    ...pick([{}, {}, { maxAttempts: 2 }, { declared: { maxAttempts: 4 } }, { key: 'unique' }]),
+  });
+  const jobs = Array.from({ length: 150 }, () => (random() < 0.06 ? other() : { does: 'wait', ms: pick([1, 5]) }));
+  const fault = pick([undefined, 429, 503, 507, 413, 'lost', 'late']);
+  return {
+    seed,
+    jobs,
+    checksWaits: true,
+    options: { concurrency: pick([1, 2, 8]) },
+    events: [[Math.floor(random() * 150), pick([kill, ...Object.values(EVENTS)])]],
+    fault: () => random() < 0.03 && fault,
+  };
+}
+
+for (const seed of LANEWAY_TEST_SEED ? [LANEWAY_TEST_SEED] : Array(Number(LANEWAY_TEST_SEEDS)).keys()) {
   test(`the rules hold with LANEWAY_TEST_SEED=${seed}`, () => simulate(draw(seed)));
+  test(`the rules hold under a backlog with LANEWAY_TEST_SEED=${seed}`, () => simulate(drawBacklog(seed)));
+}
 
 test('a seed repeats its run', async () => {
   const trace = async () => (await simulate(draw(1))).runs.map(({ lease, at }) => [lease.receipt, at]);
@@ -246,3 +271,52 @@ test('a job whose only attempt the worker declares runs although its delivery wa
   const world = await simulate({ jobs, fault: ({ verb }) => verb === 'receive' && 'late', events: [[1_000, kill]] });
   assert.deepEqual(verbs(world), ['expiry', 'ack']);
 });
+
+test('prefetch keeps the handlers busy, and results need no requests of their own', async () => {
+  const { clock, requests } = await simulate({ jobs: many(400, QUICK) });
+  assert(clock.now < 1.1 * 50 * QUICK.ms, `${clock.now} ms`);
+  // The last 48 are held when the queue runs empty.
+  assert(requests.flatMap(({ json }) => json.results ?? []).length >= 400 - 48);
+});
+
+test('a worker with a prefetch of 0, or with a low limit that it cannot announce, prefetches no jobs', async () => {
+  const jobs = many(60, QUICK);
+  assert(!prefetches(await simulate({ jobs, options: { prefetch: 0 } })));
+  const limited = many(33).map((_, at) => ({ ...QUICK, declared: { maxAttempts: 2, timeoutMs: 1_000 + at } }));
+  assert(prefetches(await simulate({ jobs: [...jobs, ...limited.slice(1)] })));
+  assert(!prefetches(await simulate({ jobs: [...jobs, ...limited] })));
+});
+
+test('no job is prefetched beside a suspect', async () => {
+  assert(!prefetches(await simulate({ jobs: [{ does: 'wait', ms: 2_000, expiries: 2 }, ...many(60, QUICK)] })));
+});
+
+test('a crash makes no dead letter of a job that never started', async () => {
+  const behind = [5, 5, 5, 2, 1].map((maxAttempts) => ({ ...QUICK, maxAttempts }));
+  const jobs = [...many(40, QUICK), { does: 'crash', maxAttempts: 5 }, ...behind];
+  assert.deepEqual(states(await simulate({ jobs, options: { concurrency: 1 } })).slice(41), many(5, 'succeeded'));
+});
+
+for (const does of ['wait', 'block']) {
+  test(`${does}: a job that is cancelled behind a slow one does not start`, async () => {
+    const jobs = [...many(40, QUICK), { does, ms: 800 }, ...many(9, QUICK)];
+    const events = [[600, ({ broker }) => broker.cancel(broker.jobs[41])]];
+    const { runs, broker } = await simulate({ jobs, events, options: { concurrency: 1 } });
+    assert.equal(broker.jobs[41].deliveries, 1);
+    assert(!runs.some(({ lease }) => lease.job.id === '41'));
+  });
+}
+
+test('slow jobs after quick ones spread over all workers', async () => {
+  const jobs = [...many(200, QUICK), ...many(16, { does: 'wait', ms: 5_000 })];
+  const world = await simulate({ jobs, workers: 4, options: { concurrency: 4 } });
+  assert(prefetches(world) && world.clock.now < 5_500, `${world.clock.now} ms`);
+});
+
+for (const status of [400, 413, 429, 507]) {
+  test(`after a ${status} for results in a receive, the worker goes on with separate requests`, async () => {
+    const world = await simulate({ jobs: many(100, QUICK), fault: ({ json }) => json.results && status });
+    assert.deepEqual(verbs(world), many(100, 'ack'));
+    assert(world.clock.now < 200, `${world.clock.now} ms`);
+  });
+}

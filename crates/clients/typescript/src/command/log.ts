@@ -5,16 +5,33 @@ import { dirname } from 'node:path';
 import type { Observer } from '../worker/outcomes.js';
 
 const OUTCOMES = { release: 'released', sleep: 'sleeping', fail: 'failed', deadLetter: 'dead-lettered' } as const;
+/** A longer write to a pipe can mix with those of other processes. */
+const WRITE_CHARS_MAX = 4_000;
+
+/** The lines of one response's acks share a write and a time. */
+let unwritten = '';
+let time = '';
+
+function flush(): void {
+  const text = unwritten;
+  unwritten = '';
+  if (text) process.stderr.write(text);
+}
 
 export function log(
   level: 'INFO' | 'WARNING',
   event: string,
   fields: Record<string, string | number | undefined>,
 ): void {
-  const pairs = Object.entries(fields).flatMap(([name, value]) =>
-    value === undefined ? [] : ` ${name}=${quote(String(value))}`,
-  );
-  process.stderr.write(`${new Date().toISOString()} ${level} ${event}${pairs.join('')}\n`);
+  if (!unwritten) {
+    time = new Date().toISOString();
+    queueMicrotask(flush);
+  }
+  let line = `${time} ${level} ${event}`;
+  for (const name in fields) if (fields[name] !== undefined) line += ` ${name}=${quote(String(fields[name]))}`;
+  if (unwritten.length + line.length > WRITE_CHARS_MAX) flush();
+  unwritten += `${line}\n`;
+  if (event !== 'succeeded') flush();
 }
 
 export function logWarning(text: string): void {
@@ -33,7 +50,7 @@ export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, ou
       attempt,
       seconds: (ms / 1000).toFixed(3),
       error: failure?.error,
-      at: placeOf(failure?.details?.stack ?? ''),
+      at: failure && placeOf(failure.details?.stack ?? ''),
     },
   );
 };

@@ -1,7 +1,6 @@
 /** Keeps a job's unhandled rejection from ending the process, and with it the other jobs. */
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { textOf } from '../errors.js';
 import type { Executor } from '../job/worker.js';
@@ -34,16 +33,15 @@ export function owningRejections(execute: Executor): Executor {
         reject(error);
         if (isRunning) delivery.cancel(error);
       };
-      const run = async (): ReturnType<Executor> => {
-        try {
-          return await execute(job, delivery, timeoutMs);
-        } finally {
-          // Node.js reports a rejection only after the microtasks in which the handler may have returned.
-          await nextTurn();
-          isRunning = false;
-        }
+      // Node.js reports a rejection only after the microtasks in which the handler may have returned.
+      const end = <T>(settle: (value: T) => void, value: T): void => {
+        isRunning = false;
+        settle(value);
       };
-      owners.run(owner, run).then(resolve, reject);
+      owners.run(owner, execute, job, delivery, timeoutMs).then(
+        (result) => setImmediate(end, resolve, result),
+        (error) => setImmediate(end, reject, error),
+      );
     });
   };
 }

@@ -104,21 +104,30 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
     const data = needsGuard ? parseGuarded('arguments', body) : attempt.data;
     const operation = { kind: 'job', queue, name: this.name, data, attributes: job.attributes, job } as const;
     try {
-      const result = await around(context.middleware, operation, () => this.#handle(attempt, data, job));
-      return encodeValue(context.transport.codec, 'result', result?.value);
+      const handle = (): unknown => this.#handle(attempt, data, job);
+      const { middleware } = context;
+      const result = middleware.length > 0 ? (await around(middleware, operation, handle))?.value : await handle();
+      return encodeValue(context.transport.codec, 'result', result);
     } catch (error) {
       throw this.#givesUpOn(error) ? insteadOf(error, new DeadLetter(textOf(error), { cause: error })) : error;
     }
   }
 
-  async #handle(attempt: Attempt, body: unknown, job: Job): Promise<unknown> {
+  /** It makes no promise of its own, because each is costly under `AsyncLocalStorage`. */
+  #handle(attempt: Attempt, body: unknown, job: Job): unknown {
     attempt.scope = new AsyncResource('LanewayHandler');
     if (body === undefined) throw new DeadLetter('invalid arguments: the body is not JSON');
     const { schema } = this.#options;
-    const checked = schema ? await schema['~standard'].validate(body) : { value: body };
-    if (checked.issues) throw new DeadLetter(describe(checked.issues));
+    if (!schema) return this.#start(attempt, body, job);
+    return Promise.resolve(schema['~standard'].validate(body)).then((checked) => {
+      if (checked.issues) throw new DeadLetter(describe(checked.issues));
+      return this.#start(attempt, checked.value, job);
+    });
+  }
+
+  #start(attempt: Attempt, args: unknown, job: Job): unknown {
     const handler = this.#handler;
-    const handle = (): unknown => handler(checked.value, job);
+    const handle = (): unknown => handler(args, job);
     return attempt instanceof Delivery ? startHandler(attempt, handle) : handle();
   }
 

@@ -14,7 +14,13 @@ import { catchUp } from '../worker/stalls.js';
 const RECEIPTS_MAX = 100;
 
 /** Jobs that are confirmed or validated together would otherwise block the event loop one after another. */
-export async function startHandler(delivery: Delivery<unknown>, handle: () => unknown): Promise<unknown> {
+export function startHandler(delivery: Delivery<unknown>, handle: () => unknown): unknown {
+  if (delivery.confirmStart || delivery.isStarting || catchUp()) return startLater(delivery, handle);
+  delivery.start();
+  return handle();
+}
+
+async function startLater(delivery: Delivery<unknown>, handle: () => unknown): Promise<unknown> {
   if (delivery.confirmStart) await delivery.confirmStart();
   for (let wait = catchUp(); wait; wait = catchUp()) {
     delivery.throwIfCancelled();

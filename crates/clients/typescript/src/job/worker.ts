@@ -22,6 +22,8 @@ import { Starts } from './starts.js';
 /** The broker reads no more of the declared attempt limits. */
 const LIMITS_MAX = 32;
 const LIMITS_BYTES_MAX = 2_048;
+/** A job with fewer attempts is never prefetched. */
+const PREFETCH_ATTEMPTS_MIN = 5;
 /** Keeps a job whose start is always refused, as by a proxy, from coming again in a tight loop. */
 const UNCONFIRMED_DELAY_MS = 1_000;
 
@@ -122,7 +124,7 @@ export function inThisProcess({ context }: JobQueue, options: WorkOptions = {}):
 }
 
 /** Tells the broker which attempts are last by a declaration. A lost delivery harms the lowest limits most. */
-function attemptLimits({ jobs }: JobQueue): string {
+function attemptLimits({ jobs }: JobQueue): URLSearchParams {
   const limits = [...jobs].flatMap(([name, { retries }]) =>
     retries.maxAttempts ? { name, limit: retries.maxAttempts } : [],
   );
@@ -131,7 +133,7 @@ function attemptLimits({ jobs }: JobQueue): string {
     header.append(name, String(limit));
     if (String(header).length > LIMITS_BYTES_MAX) header.delete(name);
   }
-  return String(header);
+  return header;
 }
 
 type SourceOptions = Record<'prunesSchedules' | 'watchesRetry', boolean>;
@@ -150,6 +152,7 @@ class JobSource extends MessageSource {
     if (info) this.#queue.hasDefaultRetry = hasDefaultRetry(info);
   });
   #isPrepared = false;
+  #sentLimits = new Map<string, string>();
 
   constructor(queue: JobQueue, leaseSeconds: number, concurrency: number, options: SourceOptions) {
     super(queue.context.transport, queue.name, leaseSeconds, concurrency);
@@ -167,7 +170,17 @@ class JobSource extends MessageSource {
       let confirmed: Promise<void> | undefined;
       if (delivery.job?.confirmStart) delivery.confirmStart = () => (confirmed ??= this.#starts.confirm(delivery));
     }
+    received.mayPrefetchJobs = received.hints?.mayPrefetchJobs === true && !this.#hasUnsentLowLimit();
     return received;
+  }
+
+  /** The header has room for only some limits, and a job can be declared after the worker's start. */
+  #hasUnsentLowLimit(): boolean {
+    for (const [name, { retries }] of this.#queue.jobs) {
+      const { maxAttempts = Infinity } = retries;
+      if (maxAttempts < PREFETCH_ATTEMPTS_MIN && this.#sentLimits.get(name) !== String(maxAttempts)) return true;
+    }
+    return false;
   }
 
   async #prepare(): Promise<void> {
@@ -180,8 +193,9 @@ class JobSource extends MessageSource {
           `job ${JSON.stringify(name)} gets only the ${limit} attempts of its queue; raise the queue's maxReceives`,
         );
     }
-    const limits = this.#queue.canDeadLetter && attemptLimits(this.#queue);
-    if (limits) this.#headers['x-laneway-job-attempts'] = limits;
+    const limits = this.#queue.canDeadLetter ? attemptLimits(this.#queue) : undefined;
+    if (limits?.size) this.#headers['x-laneway-job-attempts'] = String(limits);
+    this.#sentLimits = new Map(limits);
     await putSchedules(this.#queue);
     await reportStaleSchedules(this.#queue, this.#options.prunesSchedules);
     const risk = info && deletionRisk(info);

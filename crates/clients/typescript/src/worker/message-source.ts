@@ -9,6 +9,7 @@ import { isTooLarge, sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import type {
   JobSleep,
+  Routes,
   Nack,
   ReleaseRequest,
   ReceivedMessage,
@@ -45,6 +46,10 @@ const STALE_PROGRESS_WAIT_MS = 5_000;
 const PROGRESS_RETRIES_MAX = 3;
 /** An item with one of these errors has kept its lease, although the broker may not call them retryable. */
 const TRANSIENT_CODES = ['internal', 'storage_full', 'limit_reached'];
+/** A receive may get these for its results or its prefetch alone. */
+const REFUSED_STATUSES = [400, 413, 429, 507];
+/** After such a refusal, receives have neither for this long. */
+const PLAIN_RECEIVES_MS = 10_000;
 
 type Release = ReleaseRequest['receipts'][number];
 
@@ -92,6 +97,8 @@ export class MessageSource implements Source<string> {
   readonly #transport: Transport;
   readonly identity: Record<string, string>;
   readonly #lost = new LostReceives();
+  takesResults = false;
+  #plainUntil = 0;
   /** The progress that each renewal in flight carries, and when it was sent. */
   readonly #progressInFlight = new Map<Map<Delivery<string>, string>, number>();
   /** The queue's limit, which is infinite without a dead-letter queue, or nothing if it cannot be read. */
@@ -120,37 +127,47 @@ export class MessageSource implements Source<string> {
     return weight;
   }
 
-  async receive(
-    { limit, onePerGroup, acks, waitMs, node, signal }: Receive<string>,
-    headers?: Record<string, string>,
-  ): Promise<Received<string>> {
+  async receive(receive: Receive<string>, headers?: Record<string, string>): Promise<Received<string>> {
+    const { acks, prefetch, waitMs, node, signal } = receive;
     const { ack } = encode(acks);
-    const { body, text } = await this.#lost.track((ids) =>
-      this.#transport.exchange('POST /v1/queues/{id}/receive', {
-        parameter: this.queue,
-        body: {
-          maxMessages: limit,
-          onePerGroup: onePerGroup || undefined,
-          visibilityTimeout: this.leaseMs / 1000,
-          waitTime: waitMs / 1000,
-          ack: ack.receipts.length > 0 ? ack.receipts.map(({ receipt }) => receipt) : undefined,
-        },
-        headers: { ...WANT_HINTS, ...this.identity, ...headers, ...ids },
-        waitMs,
-        node,
-        signal,
-      }),
-    );
-    const deliveries = body.messages.map((message) => this.#delivery(message));
-    return {
-      deliveries,
-      bytes: text.length,
-      hints: body.hints,
-      verdicts: ack.judge(
-        acks.map(() => 'ok'),
-        body.acks,
-      ),
-    };
+    const hasResults = ack.receipts.some(({ result }) => result !== undefined);
+    const json = JSON.stringify({
+      maxMessages: receive.limit,
+      onePerGroup: receive.onePerGroup || undefined,
+      visibilityTimeout: this.leaseMs / 1000,
+      waitTime: waitMs / 1000,
+      ack: ack.receipts.length > 0 && !hasResults ? ack.receipts.map(({ receipt }) => receipt) : undefined,
+      prefetch,
+    } satisfies Routes['POST /v1/queues/{id}/receive']['body']);
+    try {
+      const { body, text } = await this.#lost.track((ids) =>
+        this.#transport.exchange('POST /v1/queues/{id}/receive', {
+          parameter: this.queue,
+          body: hasResults ? `${json.slice(0, -1)},"results":[${ack.receipts.map(ackItem).join()}]}` : json,
+          headers: Object.assign({}, WANT_HINTS, this.identity, headers, ids),
+          waitMs,
+          node,
+          signal,
+        }),
+      );
+      const { hints } = body;
+      if (hints && performance.now() < this.#plainUntil) hints.mayPrefetchJobs = false;
+      else if (hints) this.takesResults = hints.acksTakeResults ?? false;
+      // The retry goes to `#ack`, which fails a job whose result is too large.
+      const results = body.acks?.map((result) => (result.error?.code === 'payload_too_large' ? undefined : result));
+      const verdicts = ack.judge(Array<Verdict>(acks.length).fill('ok'), results);
+      return {
+        deliveries: body.messages.map((message) => this.#delivery(message)),
+        bytes: text.length,
+        hints,
+        verdicts,
+      };
+    } catch (error) {
+      if (!(hasResults || prefetch) || !REFUSED_STATUSES.includes((error as LanewayError).status ?? 0)) throw error;
+      this.takesResults = false;
+      this.#plainUntil = performance.now() + PLAIN_RECEIVES_MS;
+      return { deliveries: [], bytes: 0, verdicts: [] };
+    }
   }
 
   /** The next attempt resumes from the last progress, so a failure is put off while earlier progress can overwrite it. */
@@ -244,7 +261,7 @@ export class MessageSource implements Source<string> {
       return this.#failRefused(`job ${delivery.job?.id}`, delivery.receipt, error);
     };
     try {
-      const request = { parameter: this.queue, body: ackBody(deliveries) };
+      const request = { parameter: this.queue, body: receiptsBody(deliveries.map(ackItem)) };
       const { results } = await this.#transport.request('POST /v1/queues/{id}/ack', request);
       for (const [at, delivery] of deliveries.entries()) {
         const error = results[at]?.error;
@@ -421,11 +438,8 @@ function encode(settlements: readonly Settlement<string>[]): {
   return items;
 }
 
-function ackBody(deliveries: readonly Delivery<string>[]): string {
-  const items = deliveries.map(({ receipt, result }) =>
-    result === undefined ? JSON.stringify(receipt) : `{"receipt":${JSON.stringify(receipt)},"result":${result}}`,
-  );
-  return receiptsBody(items);
+function ackItem({ receipt, result }: Delivery<string>): string {
+  return result === undefined ? JSON.stringify(receipt) : `{"receipt":${JSON.stringify(receipt)},"result":${result}}`;
 }
 
 function receiptsBody(items: readonly string[]): string {

@@ -43,14 +43,20 @@ export class Settler<R> {
     }
   }
 
+  get fillsRequest(): boolean {
+    return this.#fresh.size >= REQUEST_WEIGHT_MAX;
+  }
+
   get outcomes(): Load['outcomes'] {
-    for (const batch of this.#fresh) if (isPlainAck(batch)) return 'acks';
+    const { takesResults } = this.#source;
+    for (const batch of this.#fresh) if (fitsReceive(batch, takesResults)) return 'acks';
     return this.#fresh.size > 0 ? 'other' : undefined;
   }
 
   /** Takes the acks for a receive to carry. Its caller must pass them to `apply`. */
   takeAcks(): Settlement<R>[] {
-    return this.#take(this.#fresh, isPlainAck);
+    const { takesResults } = this.#source;
+    return this.#take(this.#fresh, (batch) => fitsReceive(batch, takesResults));
   }
 
   /** Makes the first attempt for as many outcomes as fit in a request. */
@@ -127,6 +133,6 @@ export class Settler<R> {
   }
 }
 
-function isPlainAck<R>(batch: Batch<R>): boolean {
-  return !batch.ending && !batch.hasReport;
+function fitsReceive({ ending, deliveries }: Batch<unknown>, takesResults = false): boolean {
+  return !ending && deliveries.every(({ result, progress }) => !progress && (takesResults || !result));
 }

@@ -32,6 +32,8 @@ export class Batch<R> {
   cancelled: 'lease_lost' | 'shutdown' | undefined;
   /** Whether the broker has said that the lease has ended. */
   isLost = false;
+  /** Whether it is a job that came before a handler was free for it. */
+  isPrefetchedJob = false;
   /** When the handler of the current message was called. */
   startedAt = 0;
   /** The worker's ticks during that call, which leave out the time of stalls. */
@@ -52,11 +54,6 @@ export class Batch<R> {
   get current(): Delivery<R> | undefined {
     return this.deliveries[this.completed];
   }
-
-  /** Whether a job has a result or progress to store, which the acks on a receive cannot carry. */
-  get hasReport(): boolean {
-    return this.deliveries.some(({ result, progress }) => (result ?? progress) !== undefined);
-  }
 }
 
 /** A snapshot of what the broker has yet to learn about a batch. Sending it twice does no harm. */
@@ -73,6 +70,8 @@ export type Verdict = 'ok' | 'lost' | 'retry';
 
 export interface Receive<R> {
   readonly limit: number;
+  /** How many of those are jobs without a free handler. */
+  readonly prefetch?: number;
   /** Asks for at most one message of each FIFO group. */
   readonly onePerGroup: boolean;
   /** Settlements without an ending. A receive that carries any cannot wait. */
@@ -88,6 +87,8 @@ export interface Received<R> {
   readonly verdicts: Verdict[];
   /** A broker before 0.4 sends none. */
   readonly hints?: WorkerHints | null;
+  /** Only for a job worker: whether these jobs may wait for a handler. */
+  mayPrefetchJobs?: boolean;
 }
 
 /** Each method makes one attempt, and returns one verdict for each settlement or batch. */
@@ -100,6 +101,8 @@ export interface Source<R> {
   readonly delaysRetries: boolean;
   /** Whether messages may be leased to a lost receive, which the next receive reports. */
   readonly hasLostReceives: boolean;
+  /** Whether the acks of a receive can carry results. */
+  readonly takesResults?: boolean;
   /** The share of a request that settling `batch` takes, out of `REQUEST_WEIGHT_MAX`. */
   weight(batch: Batch<R>): number;
   receive(receive: Receive<R>): Promise<Received<R>>;

@@ -22,6 +22,10 @@ export class SuspectGate {
   #suspect: Batch<unknown> | undefined;
   #opensAt = Infinity;
 
+  get hasSuspect(): boolean {
+    return this.#suspect !== undefined;
+  }
+
   /** Takes the batches of one receive, and returns those that must go back. */
   admit<R>(batches: readonly Batch<R>[]): Batch<R>[] {
     const atRisk = batches.filter((batch) => isolationMs(batch) > 0 || isLast(batch));

@@ -15,6 +15,8 @@ export class Broker {
   /** Without it, leases do not run out. */
   hasQuorum = true;
   isDiskLow = false;
+  /** Without them, it refuses results and prefetch in a receive, as 0.7 does. */
+  hasJobHints = true;
   #clock;
   #onEnd;
 
@@ -41,16 +43,23 @@ export class Broker {
     if (json.receipts) return respond(200, { results: json.receipts.map((item) => this.#settle(verb, item)) });
     if (path.startsWith('/v1/jobs/')) return respond(200, { state: this.jobs[verb].state });
     if (verb !== 'receive') return respond(200, { q: QUEUE, schedules: { schedules: [] }, livez: {} }[verb]);
+    if ((!this.hasJobHints && (json.prefetch || json.results)) || (json.prefetch && json.waitTime))
+      return respond(400, failure('bad_request'));
     const lost = headers['x-laneway-lost-receives'] ?? '';
     for (const { lease } of this.jobs) if (lease && lost.includes(lease.receiveId)) this.#end(lease, 'release');
-    const acks = json.ack?.map((receipt) => this.#settle('ack', receipt));
+    const acks = (json.ack ?? json.results)?.map((item) => this.#settle('ack', item));
     const deadline = this.#clock.now + json.waitTime * 1000;
     const poll = () => {
       if (!request.isOpen()) return;
       const messages = this.hasQuorum ? this.#receive(request) : [];
       if (messages.length === 0 && this.#clock.now < deadline) return this.#clock.after(TICK_MS, poll);
+      const leases = messages.map(({ receipt }) => this.leases.get(receipt));
+      const mayPrefetchJobs = this.hasJobHints && leases.every(({ mayWait }) => mayWait);
+      const hints = { mayPrefetch: false, needsBackoff: false, acksTakeResults: this.hasJobHints, mayPrefetchJobs };
+      if (json.prefetch && !mayPrefetchJobs)
+        for (const { receipt } of messages.splice(json.maxMessages - json.prefetch)) this.#settle('release', receipt);
       request.onRead = () => messages.forEach(({ receipt }) => (this.leases.get(receipt).readAt = this.#clock.now));
-      respond(200, { messages, acks, hints: { mayPrefetch: false, needsBackoff: false } });
+      respond(200, { messages, acks, hints: leases.length > 0 ? hints : undefined });
     };
     poll();
   }
@@ -63,12 +72,14 @@ export class Broker {
       if (job.state !== 'ready' || job.readyAt > this.#clock.now) continue;
       if (job.key && this.jobs.some(({ key, lease }) => lease && key === job.key)) continue;
       const { id, name, maxAttempts, expiries, progress } = job;
-      const isLast = ++job.attempts >= (maxAttempts ?? declared.get(name) ?? ATTEMPTS);
+      const limit = maxAttempts ?? declared.get(name) ?? ATTEMPTS;
+      const isLast = ++job.attempts >= limit;
       const confirmStart = isLast && 'x-laneway-confirms-start' in headers;
       const receipt = `${id}.${++job.deliveries}`;
       const receiveId = headers['x-laneway-receive-id'];
       job.state = 'running';
       job.lease = { job, receipt, receiveId, confirmStart, at: this.#clock.now, leftMs: json.visibilityTimeout * 1000 };
+      job.lease.mayWait = Boolean(name) && job.attempts === 1 && limit >= 5 && !job.key;
       this.leases.set(receipt, job.lease);
       messages.push({
         messageId: id,

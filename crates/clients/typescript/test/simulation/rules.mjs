@@ -6,6 +6,7 @@ export function* checkLease({ job, run, excuse, at, readAt, item }, verb) {
   if (verb === 'expiry' && readAt !== undefined && !excuse) yield 'rule 1: it got no outcome';
   const isSpent = run?.verb === 'nack' && verb === 'dead-letter' && job.attempts >= job.limit;
   if (verb !== 'expiry' && run?.verb && run.verb !== verb && !isSpent) yield `rule 1: its ${run.verb} became ${verb}`;
+  if (verb === 'ack' && job.name && item.result !== job.id) yield 'rule 1: its result is lost';
 
   const isOwnFault = run?.hasFailed || job.does === 'crash' || (job.does === 'unknown' && job.deliveries >= 10);
   // Rule 5 wins for a job that must not start twice.
@@ -26,4 +27,10 @@ export function* checkStart(job, data, earlier) {
   if (job.name && earlier.filter((run) => !isFree(run)).length >= job.limit) yield 'rule 5: it starts too often';
   if (job.onTimeout === 'wait' && earlier.some((run) => run.isRunning() && !run.lease.excuse))
     yield 'it runs beside a handler that it should wait for';
+}
+
+/** Checks how long a job has waited for its handler. Last attempts and suspects wait for other reasons. */
+export function* checkWait({ job, mayWait, readAt }, now) {
+  if (job.attempts < job.limit && job.expiries < 2 && now - readAt > (mayWait ? 100 : 0))
+    yield `it has waited ${now - readAt} ms for a handler`;
 }

@@ -4,7 +4,7 @@ import { createHash } from 'node:crypto';
 
 import { Broker, failure } from './broker.mjs';
 import { Clock, Process } from './process.mjs';
-import { checkLease, checkStart } from './rules.mjs';
+import { checkLease, checkStart, checkWait } from './rules.mjs';
 
 const OUTAGE_MS = 40_000;
 const DRAIN_MS_MAX = 3_600_000;
@@ -61,6 +61,7 @@ export const EVENTS = {
   concurrency: (world) => world.process.post(() => world.workers[0].setConcurrency(world.pick([1, 3, 8]))),
   outage: (world) => world.during((isOn) => (world.broker.hasQuorum = !isOn)),
   cutOff: (world) => world.during((isOn) => ((world.isCutOff = isOn), world.excuse('cut off'))),
+  olderCluster: (world) => world.during((isOn) => (world.broker.hasJobHints = !isOn)),
   lowDisk: (world) => world.during((isOn) => (world.broker.isDiskLow = isOn)),
 };
 
@@ -68,6 +69,7 @@ export class World {
   clock = new Clock();
   runs = [];
   log = [];
+  requests = [];
   /** How long each stop took. */
   stopsMs = [];
   isCutOff = false;
@@ -81,6 +83,7 @@ export class World {
   /**
    * A job has `does`, and perhaps `ms`, `key`, `readyAt`, the `maxAttempts` of its send and its `declared` options.
    * `events` has pairs of a time and a function. `fault(request)` may return a status, 'lost' or 'late'.
+   * `checksWaits` is for plans in which no handler blocks, and the worker chooses its prefetch.
    */
   constructor(plan) {
     this.#plan = { seed: 0, events: [], workers: 1, fault() {}, ...plan };
@@ -189,6 +192,7 @@ export class World {
       const lease = this.broker.leases.get(attributes.receipt);
       const earlier = this.runs.filter((run) => run.lease.job === lease.job);
       this.#report(lease, checkStart(lease.job, data, earlier));
+      if (this.#plan.checksWaits) this.#report(lease, checkWait(lease, this.clock.now));
       data.price *= 100;
       isFirst = earlier.length === 0;
       const run = { lease, signal, isRunning: () => process.isAlive && run.endedAt === undefined };
@@ -202,6 +206,7 @@ export class World {
     let verb = 'ack';
     try {
       await (HANDLERS[job.does] ?? SCRIPTED_HANDLERS[job.does])(this, job, isFirst);
+      return job.id;
     } catch (error) {
       verb = VERBS[error.name] ?? 'nack';
       throw error;
@@ -219,7 +224,8 @@ export class World {
   #serve(request, respond) {
     request.verb = request.path.split('?')[0].split('/').at(-1);
     request.json = JSON.parse(request.body ?? '{}');
-    const items = request.json.receipts ?? request.json.ack ?? [];
+    this.requests.push(request);
+    const items = request.json.receipts ?? request.json.ack ?? request.json.results ?? [];
     if (request.verb !== 'visibility')
       for (const item of items) this.#onSent(this.broker.leases.get(item.receipt ?? item));
     const fault = this.broker.hasQuorum ? this.#plan.fault(request) : 503;

@@ -1,0 +1,52 @@
+// Job prefetch against a real broker. The simulation has the cases that depend on time.
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+
+import { connect, isDrained, range, startProxy, until } from './support.mjs';
+
+const JOBS = 60;
+let queues = 0;
+
+/** Runs a backlog with one handler, and returns the order of the jobs and the bodies of the receives. */
+async function run(t, { settings, declared, options = () => ({}), fault, onJob } = {}) {
+  const proxy = await startProxy(t, fault);
+  const queue = connect(t, { urls: proxy.url }).messageQueue(`prefetch${queues++}`);
+  const order = [];
+  const job = queue.job('job', async (n) => (order.push(n), await onJob?.(n, job), n), declared);
+  await queue.create(settings);
+  const handles = await Promise.all(range(JOBS).map((n) => job.send(n, options(n))));
+  await Promise.race([queue.jobWorker().run(), until(() => order.length >= JOBS && isDrained(queue))]);
+  assert.deepEqual(await Promise.all(handles.map((handle) => handle.result())), range(JOBS));
+  const receives = proxy.requests.filter(({ path }) => path.endsWith('/receive')).map(({ body }) => JSON.parse(body));
+  return { order, receives };
+}
+
+test('a backlog of jobs is prefetched, and receives carry their results', async (t) => {
+  const { order, receives } = await run(t);
+  assert.equal(order.length, JOBS);
+  assert(receives.some(({ prefetch, results }) => prefetch && results));
+});
+
+for (const [what, plan] of Object.entries({
+  'a rate': { settings: { limits: { rate: { count: 1_000, perSeconds: 1 } } } },
+  maxInFlight: { settings: { limits: { maxInFlight: 5 } } },
+  tenants: { settings: { fairGroups: true }, options: (n) => ({ group: `tenant${n % 2}` }) },
+  'four attempts': { declared: { maxAttempts: 4 } },
+})) {
+  test(`with ${what}, a worker holds no job without a handler`, async (t) => {
+    assert((await run(t, plan)).receives.every(({ maxMessages }) => maxMessages === 1));
+  });
+}
+
+test('an urgent job overtakes a backlog with priorities', async (t) => {
+  const onJob = (n, job) => n === 30 && job.send('urgent', { priority: 9 });
+  const { order, receives } = await run(t, { options: () => ({ priority: 1 }), onJob });
+  assert(order.indexOf('urgent') < JOBS);
+  assert(receives.every(({ maxMessages }) => maxMessages === 1));
+});
+
+test('a broker without the hints gets the receives of 0.7', async (t) => {
+  const revive = (key, value) => (['acksTakeResults', 'mayPrefetchJobs'].includes(key) ? undefined : value);
+  const { receives } = await run(t, { fault: () => ({ revive }) });
+  assert(!receives.some(({ prefetch, results }) => prefetch ?? results));
+});
