@@ -78,7 +78,12 @@ function isPlain(value: unknown, depth: number): boolean {
     for (const item of value) if (!isPlain(item, depth + 1)) return false;
     return true;
   }
-  return !hasClass(value) && Object.values(value).every((item) => item === undefined || isPlain(item, depth + 1));
+  if (hasClass(value)) return false;
+  for (const key in value) {
+    const item = (value as Record<string, unknown>)[key];
+    if (item !== undefined && !isPlain(item, depth + 1)) return false;
+  }
+  return true;
 }
 
 function stringifyChecked(payload: unknown, { bigints, changed }: Encoding): string {

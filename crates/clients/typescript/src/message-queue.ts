@@ -95,7 +95,8 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
    */
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
     const message = sendMessage(this.transport.codec, data, options);
-    const retries = data instanceof RawJson ? defaultRetries(message, declaredRetries.get(data)) : undefined;
+    const declared = data instanceof RawJson ? declaredRetries.get(data) : undefined;
+    const retries = declared && defaultRetries(message, declared);
     // Sends with one unique key stay in order, so that the last one replaces the others.
     const lane = message.uniqueKey ?? message.groupId ?? undefined;
     const repeatable = (options.dedupId ?? options.jobId) !== undefined;
@@ -310,7 +311,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
 
   /** It goes through `send`, which an application's test may have replaced. */
   readonly #sendJob: Send = (json, options, declared) => {
-    declaredRetries.set(json, declared);
+    if (declared.maxAttempts ?? declared.backoff) declaredRetries.set(json, declared);
     return this.send(json, options);
   };
 
@@ -346,7 +347,8 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
   ]);
   const { dedupId, priority, onDuplicate, jobId } = options;
   const { maxAttempts, backoff } = encodeRetries(options);
-  const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
+  const groupId = options.group?.toString();
+  const uniqueKey = options.uniqueKey?.toString();
   if (jobId !== undefined && (dedupId ?? uniqueKey) !== undefined) {
     throw invalid('jobId cannot be combined with uniqueKey or dedupId');
   }
@@ -371,7 +373,7 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
 }
 
 /** The declared fields that the message does not override, as JSON text without braces. */
-function defaultRetries({ maxAttempts, backoff }: SendMessage, declared: Retries = {}): string {
+function defaultRetries({ maxAttempts, backoff }: SendMessage, declared: Retries): string {
   const fields = {
     maxAttempts: maxAttempts ? undefined : declared.maxAttempts,
     backoff: backoff ? undefined : declared.backoff,
@@ -416,11 +418,12 @@ export function sendSink(
         node,
       });
       if (response.keyPrefix) sticky.noteResponse(node, response.keyPrefix, messages.length);
-      return response.messages.map(({ messageId, duplicate, error, jobId }: SendResult) =>
-        error
-          ? errorOf(error.code, error.message)
-          : { id: messageId ?? '', duplicate: duplicate ?? false, ...(jobId && { jobId }) },
-      );
+      return response.messages.map(({ messageId, duplicate, error, jobId }: SendResult) => {
+        if (error) return errorOf(error.code, error.message);
+        const id = messageId ?? '';
+        duplicate ??= false;
+        return jobId ? { id, duplicate, jobId } : { id, duplicate };
+      });
     },
   };
 }

@@ -69,7 +69,8 @@ export class JobSender<Args = unknown, R = unknown> {
     const validating = this.#validate(json.text);
     if (validating) await validating;
     const attributes = namedAttributes(this.name, options.attributes);
-    const full = { ...options, keepMs: options.keepMs ?? KEEP_MS, attributes };
+    // A spread would make a new shape for each job.
+    const full = Object.assign({}, options, { keepMs: options.keepMs ?? KEEP_MS, attributes });
     const { id, jobId, duplicate } = await withQueues([this.#queue], () => this.#send(json, full, this.#retries));
     if (!jobId)
       throw new LanewayError(`the job is a duplicate of the message ${id}, which has no record`, { code: 'not_a_job' });
@@ -120,5 +121,5 @@ export function describe(issues: readonly Issue[]): string {
 
 function namedAttributes(name: string, attributes: Record<string, string> | undefined): Record<string, string> {
   if (attributes && 'job' in attributes) throw invalid("the attribute 'job' holds the job's name, and cannot be set");
-  return { ...attributes, job: name };
+  return attributes ? { ...attributes, job: name } : { job: name };
 }
