@@ -50,6 +50,7 @@ export interface WorkOptions {
   /**
    * How many messages the worker receives beyond its concurrency. The broker counts them as running. By
    * default the number adapts to the handler's speed, and is 0 if the queue's controls would be affected.
+   * With a dead-letter queue, it takes ahead only first deliveries of jobs that have at least five attempts.
    *
    * The range is 0 to 10,000.
    *

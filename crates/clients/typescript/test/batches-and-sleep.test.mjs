@@ -170,7 +170,8 @@ for (const mode of ['worker', 'inline']) {
 
 test('a refused sleep or result fails its job', async (t) => {
   const results = [{ error: { code: 'payload_too_large', message: 'above 64 KiB', retryable: false } }];
-  const proxy = await startProxy(t, ({ path }) => path.endsWith('/ack') && { status: 200, body: { results } });
+  const refusal = { status: 200, body: { results, acks: results, messages: [] } };
+  const proxy = await startProxy(t, ({ body }) => body.includes('"result":') && refusal);
   const client = connect(t, { urls: proxy.url });
   const queue = client.messageQueue('refuses');
   const [sleeps, returns] = [queue.job('approve', approve), queue.job('returns', () => 1)];
