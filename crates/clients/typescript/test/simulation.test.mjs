@@ -320,3 +320,7 @@ for (const status of [400, 413, 429, 507]) {
     assert(world.clock.now < 200, `${world.clock.now} ms`);
   });
 }
+
+test('jobs that come one at a time cause no prefetch', async () => {
+  assert(!prefetches(await simulate({ jobs: many(40).map((_, at) => ({ ...QUICK, readyAt: at * 170 })) })));
+});

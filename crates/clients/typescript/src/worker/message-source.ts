@@ -144,7 +144,7 @@ export class MessageSource implements Source<string> {
         this.#transport.exchange('POST /v1/queues/{id}/receive', {
           parameter: this.queue,
           body: hasResults ? `${json.slice(0, -1)},"results":[${ack.receipts.map(ackItem).join()}]}` : json,
-          headers: Object.assign({}, WANT_HINTS, this.identity, headers, ids),
+          headers: { ...WANT_HINTS, ...this.identity, ...headers, ...ids },
           waitMs,
           node,
           signal,

@@ -73,7 +73,9 @@ export class Planner {
   next(load: Load, now: number): Request | undefined {
     const tuning = this.#tuning;
     const isActive = now < this.#deliveredAt + RECENT_MS && now >= this.#failedAt + RECENT_MS;
-    const jobRoom = this.#prefetch.jobRoom(this.#streak);
+    // Single jobs fill small polls, which looks like a backlog. A real one leaves no polls waiting.
+    const hasPolls = load.open.filter(({ kind }) => kind === 'poll').length > 1;
+    const jobRoom = hasPolls ? 0 : this.#prefetch.jobRoom(this.#streak);
     const prefetches = jobRoom > 0 || (this.#hasBacklog && this.#prefetch.isOn);
     const spreads = isActive && this.#prefetch.isDivisible && !prefetches;
     const isSettle = ({ kind }: Request): boolean =>
