@@ -30,8 +30,6 @@ const UNSETTLED_MAX = 10_000;
 const HOLD_MS_MAX = 5_000;
 /** Handlers that never wait for I/O would otherwise keep timers, signals and responses from being processed. */
 const TURN_MS_MAX = 20;
-/** While jobs end in every turn of the event loop, their acks wait this long to fill a request. */
-const GATHER_MS_MAX = 10;
 /** A poll gets this time to respond before a stop aborts it, because a broker before 0.6 ignores lost receives. */
 const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
@@ -194,21 +192,27 @@ export class QueueWorker<R> implements Worker {
   #pump(): void {
     this.#turnAt = performance.now();
     this.#startHandlers();
-    if (this.#gathersAcks()) return this.#schedule();
+    const gathers = this.#gathersAcks();
+    for (let request; (!gathers || this.#settler.fillsRequest) && (request = this.#plan());) {
+      this.#gatherUntil = undefined;
+      void this.#start(request);
+    }
+    if (gathers) return this.#schedule();
     this.#gatherUntil = undefined;
-    for (let request = this.#plan(); request; request = this.#plan()) void this.#start(request);
     if (this.#stoppedAt === undefined || [...this.#open.keys()].some(({ kind }) => kind !== 'settle')) return;
     if (this.#source.hasLostReceives && !this.#fatal && this.#turnAt < this.#reportUntil) this.#reportLostReceives();
     else if (this.#leases.size + this.#running.size === 0) this.#finish?.();
   }
 
-  /** In the worker command, even a job that never waits takes a turn. A slow one delays acks by only one more. */
+  /**
+   * In the worker command, even a job that never waits takes a turn of the event loop. While jobs end in every turn,
+   * their acks wait to fill a request.
+   */
   #gathersAcks(): boolean {
     const hasProgress = this.#handled > this.#handledAtPump;
     this.#handledAtPump = this.#handled;
-    if (!hasProgress || !this.#planner.prefetchesJobs || this.#running.size === 0 || this.#settler.fillsRequest)
-      return false;
-    return this.#turnAt < (this.#gatherUntil ??= this.#turnAt + GATHER_MS_MAX);
+    if (!hasProgress || this.#running.size === 0 || !this.#planner.prefetchesJobs) return false;
+    return this.#turnAt < (this.#gatherUntil ??= this.#turnAt + TURN_MS_MAX);
   }
 
   /** An aborted poll may have leased messages. Only a receive can report it, and what that gets is given back. */

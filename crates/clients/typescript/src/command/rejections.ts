@@ -22,6 +22,19 @@ export function watchRejections(): void {
   });
 }
 
+let due: (() => void)[] | undefined;
+
+/** The callbacks that run at the end of this turn of the event loop. */
+function turnEnd(): (() => void)[] {
+  if (due) return due;
+  const callbacks: (() => void)[] = [];
+  setImmediate(() => {
+    due = undefined;
+    for (const callback of callbacks) callback();
+  });
+  return (due = callbacks);
+}
+
 export function owningRejections(execute: Executor): Executor {
   return (job, delivery, timeoutMs) => {
     if (hasOwnPolicy()) return execute(job, delivery, timeoutMs);
@@ -34,13 +47,16 @@ export function owningRejections(execute: Executor): Executor {
         if (isRunning) delivery.cancel(error);
       };
       // Node.js reports a rejection only after the microtasks in which the handler may have returned.
-      const end = <T>(settle: (value: T) => void, value: T): void => {
-        isRunning = false;
-        settle(value);
-      };
+      const end = <T>(settle: (value: T) => void, value: T): number =>
+        turnEnd().push(() => {
+          isRunning = false;
+          settle(value);
+        });
+      // Scheduled now, a quick job ends before the worker plans its next requests.
+      turnEnd();
       owners.run(owner, execute, job, delivery, timeoutMs).then(
-        (result) => setImmediate(end, resolve, result),
-        (error) => setImmediate(end, reject, error),
+        (result) => end(resolve, result),
+        (error) => end(reject, error),
       );
     });
   };
