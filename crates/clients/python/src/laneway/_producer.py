@@ -113,15 +113,27 @@ class _Request:
     direct: _Direct | None = None
 
 
-@dataclass(slots=True)
+@dataclass
 class _Direct:
-    """A send whose caller makes the first attempt in its own thread."""
+    """A send whose caller makes the first attempt in its own thread. It needs futures only if adopted."""
 
-    send: _Send
+    item: bytes
+    lane: str | None
+    traceparent: str | None
+    deadline: float
     node: Node
     request_id: str
-    # `None` if nothing was applied.
-    outcome: Future[_Results | LanewayError | None]
+    send: _Send = field(init=False)
+    # Its result is `None` if nothing was applied.
+    outcome: Future[_Results | LanewayError | None] = field(init=False)
+    is_shared: bool = False
+
+    def share(self) -> None:
+        """Called under the producer's lock."""
+        if not self.is_shared:
+            self.send = _Send(self.item, self.lane, self.traceparent, self.deadline, Future())
+            self.outcome = Future()
+            self.is_shared = True
 
 
 @dataclass(slots=True)
@@ -165,7 +177,7 @@ class Producer(ABC):
         future: asyncio.Future[Sent] = asyncio.get_running_loop().create_future()
         send = _Send(item, lane, traceparent, deadline, future)
         with self._lock:
-            if lane is not None and self._direct and self._direct.send.lane == lane:
+            if lane is not None and self._direct and self._direct.lane == lane:
                 self.adopt()
             if lane in self._lanes:
                 self._lanes[lane].append(send)
@@ -182,8 +194,8 @@ class Producer(ABC):
         node = transport.nodes.pick(self.router.leader(lane) or self._sticky.node)
         if not isinstance(transport, BlockingTransport) or not transport.can_skip_loop(node):
             return None
-        send = _Send(item, lane, traceparent, monotonic() + transport.settings.delivery_timeout, Future())
-        direct = _Direct(send, node, self._sticky.new_key(node), Future())
+        deadline = monotonic() + transport.settings.delivery_timeout
+        direct = _Direct(item, lane, traceparent, deadline, node, self._sticky.new_key(node))
         outcome: _Results | LanewayError | None = None
         response = None
         try:
@@ -210,9 +222,11 @@ class Producer(ABC):
         finally:
             with self._lock:
                 if self._direct is direct:
+                    direct.share()
                     transport.loop.call_soon_threadsafe(self.adopt, context=contextvars.Context())
-            direct.outcome.set_result(outcome)
-        return send.future.result()
+            if direct.is_shared:
+                direct.outcome.set_result(outcome)
+        return direct.send.future.result()
 
     @property
     def _is_busy(self) -> bool:
@@ -223,6 +237,7 @@ class Producer(ABC):
         with self._lock:
             direct, self._direct = self._direct, None
             if direct:
+                direct.share()
                 self._buffer.add(len(direct.send.item))
                 if direct.send.lane is not None:
                     self._lanes[direct.send.lane] = deque()
