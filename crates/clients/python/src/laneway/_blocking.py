@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import math
-import re
 import selectors
 import signal
 import socket
@@ -32,8 +32,6 @@ from ._transport import Response, Settings, Transport, error_of, is_404_page
 _CONNECTIONS_MAX = 16
 # After a failure to connect, the event loop makes the node's requests for this long.
 _RECONNECT_SECONDS = 10.0
-_SUCCESS = re.compile(rb"HTTP/1\.1 (20[01]) [^\r]*\r\n((?:[^\r]+\r\n)+)\r\n")
-_HEADER = re.compile(r"([^:]+):[ \t]*([^\r]*)\r\n")
 
 
 class _Connection:
@@ -49,6 +47,7 @@ class _Connection:
         )
         http.connect()
         self.sock: socket.socket = http.sock
+        self._reader = self.sock.makefile("rb")
         self._selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
         self._selector.register(self.sock, selectors.EVENT_READ)
         self._prefix = url.raw_path.rstrip("/")
@@ -74,21 +73,23 @@ class _Connection:
         method, length = ("POST", f"Content-Length: {len(body)}\r\n") if body else ("GET", "")
         head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._headers}{_lines(headers)}{length}\r\n"
         self.sock.sendall(head.encode() + body)
-        with self.sock.makefile("rb") as reader:
-            # `http.client` parses headers slowly, so it gets all but a success that has arrived in one piece.
-            if found := _SUCCESS.match(data := reader.peek()):
-                fields, content = (
-                    dict(_HEADER.findall(found[2].decode("latin-1").lower())),
-                    data[found.end() :],
-                )
-                if fields.get("content-length") == str(len(content)):
-                    self.idle_since = None if "close" in fields.get("connection", "") else monotonic()
-                    return Response(int(found[1]), fields, content)
-            with HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: reader))) as response:
-                response.begin()
-                content = response.read()
+        # `http.client` parses headers slowly, so it gets all but a success that has arrived in one piece.
+        start, separator, content = (data := self._reader.peek()).partition(b"\r\n\r\n")
+        if separator and (found := _parse_success(start, len(content))):
+            self._reader.read(len(data))
+            self.idle_since = monotonic()
+            return Response(*found, content)
+        with HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: self._reader))) as response:
+            response.begin()
+            content = response.read()
+        # The response has closed the last one.
+        self._reader = self.sock.makefile("rb")
         self.idle_since = None if response.will_close else monotonic()
         return Response(response.status, cast("Mapping[str, str]", response.headers), content)
+
+    def close(self) -> None:
+        self._reader.close()
+        self.sock.close()
 
     def abort(self) -> None:
         with contextlib.suppress(OSError):
@@ -141,7 +142,7 @@ class BlockingTransport(Transport):
         try:
             self.nodes.begin(attempt, self.loop)
             if connection and (connection.node is not node or connection.is_stale):
-                connection.sock.close()
+                connection.close()
                 connection = None
             if not connection and monotonic() < self._connect_at.get(node, 0):
                 return None
@@ -179,7 +180,7 @@ class BlockingTransport(Transport):
         if connection:
             self._busy.discard(connection)
             if connection.idle_since is None or self.is_closed:
-                connection.sock.close()
+                connection.close()
                 connection = None
         self._places.append(connection)
 
@@ -187,10 +188,19 @@ class BlockingTransport(Transport):
         self.is_closed = True
         places, self._places = self._places, []
         for connection in filter(None, places):
-            connection.sock.close()
+            connection.close()
         for connection in self._busy.copy():
             connection.abort()
         await super().close()
+
+
+@functools.lru_cache(maxsize=16)
+def _parse_success(head: bytes, length: int) -> tuple[int, Mapping[str, str]] | None:
+    """The status and headers, if the body has this length and the connection stays open."""
+    first, *lines = head.decode("latin-1").lower().split("\r\n")
+    headers = {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
+    is_plain = headers.get("content-length") == str(length) and "close" not in headers.get("connection", "")
+    return (int(first[9:12]), headers) if is_plain and first.startswith("http/1.1 20") else None
 
 
 def _lines(headers: Mapping[str, str]) -> str:

@@ -32,8 +32,6 @@ class Backoff:
 def encode(options: Mapping[str, Any]) -> dict[str, Any]:
     """The wire form of the options `max_attempts` and `backoff`."""
     attempts, backoff = options.get("max_attempts"), options.get("backoff")
-    if attempts is None and backoff is None:
-        return {}
     # The outbox would report it only after the commit.
     if attempts is not None and (type(attempts) is not int or not 1 <= attempts <= ATTEMPTS_MAX):
         raise ValueError(f"max_attempts must be a whole number from 1 to {ATTEMPTS_MAX}")

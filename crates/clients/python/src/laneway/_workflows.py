@@ -14,7 +14,7 @@ from datetime import datetime, timedelta, timezone
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar, cast
 
-from . import _durations, _json, _middleware
+from . import _durations, _json, _middleware, _tracing
 from ._blocking import BlockingTransport
 from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError, UnavailableError
 from ._message import Sent
@@ -97,7 +97,10 @@ class JobCall:
         )
 
     def _kept_item(self, attributes: Mapping[str, str] | None) -> dict[str, Any]:
-        return {"keep": KEEP_DEFAULT, **self._item(attributes)}
+        if self.options:
+            return {"keep": KEEP_DEFAULT, **self._item(attributes)}
+        attributes = _tracing.add_to(attributes or self._attributes())
+        return {"keep": KEEP_DEFAULT, "body": _json.dumps(self.arguments), "attributes": attributes}
 
     def _item_with_id(self) -> dict[str, Any]:
         """For a transaction or the outbox, which return the job's handle before the broker has the job."""
