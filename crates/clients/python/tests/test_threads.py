@@ -7,8 +7,10 @@ from concurrent.futures import CancelledError
 from contextlib import closing
 
 import pytest
+from conftest import WAIT
 
-from laneway._threads import LoopThread
+from laneway import Message
+from laneway._threads import HandlerPool, LoopThread
 
 
 def test_interrupted_call_is_cancelled() -> None:
@@ -39,3 +41,19 @@ def test_cancelled_call_raises_an_ordinary_exception() -> None:
 
     with closing(LoopThread()) as thread, pytest.raises(CancelledError):
         thread.run(cancel())
+
+
+def test_nothing_waits_behind_a_slow_handler_in_a_burst(monkeypatch) -> None:
+    monkeypatch.setattr("laneway._threads._QUICK_SECONDS", WAIT)
+    done = threading.Event()
+
+    async def main(pool: HandlerPool) -> None:
+        await pool.start(Message(False))
+        before, slow, after = (pool.start(Message(each)) for each in (False, True, False))
+        await asyncio.gather(before, after)
+        assert not slow.done()
+        done.set()
+        await slow
+
+    with closing(HandlerPool(lambda message: message.data and done.wait(WAIT))) as pool:
+        asyncio.run(main(pool))

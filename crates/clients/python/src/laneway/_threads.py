@@ -13,6 +13,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from . import _django, _tracing, _uwsgi
@@ -33,6 +34,9 @@ Handler = Callable[[Message], object]
 
 _NOT_ASYNC = "an async handler needs AsyncClient"
 _CANCEL_POLL_SECONDS = 0.1
+# Passing the GIL between threads costs more than a handler that is this quick.
+_QUICK_SECONDS = 0.0002
+_BURST_SECONDS = 0.001
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -189,16 +193,23 @@ def check_blocking_handler(handler: Handler) -> None:
 
 
 class HandlerPool:
-    """Unlike a `ThreadPoolExecutor`, it lets the process exit while a handler hangs."""
+    """Unlike a `ThreadPoolExecutor`, it lets the process exit while a handler hangs.
+
+    After a quick handler, one thread runs the next ones in a burst, and wakes the loop once. A timer ends
+    the burst, so that nothing waits behind a handler that turns out to be slow.
+    """
 
     def __init__(self, handler: Handler) -> None:
         check_blocking_handler(handler)
         self._handler = handler
-        self._jobs: queue.SimpleQueue[tuple[Message, asyncio.Future[None]] | None] = queue.SimpleQueue()
+        self._jobs: deque[tuple[Message, asyncio.Future[None]]] = deque()
+        # Each wakes one thread, which ends on `False`.
+        self._wakes: queue.SimpleQueue[bool] = queue.SimpleQueue()
         self._finished: deque[tuple[asyncio.Future[None], BaseException | None]] = deque()
-        self._is_loop_woken = False
+        self._is_loop_woken = self._is_quick = False
         # Only the event loop changes these.
         self._threads = self._busy = 0
+        self._burst: asyncio.TimerHandle | None = None
 
     def start(self, message: Message) -> asyncio.Future[None]:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -206,34 +217,49 @@ class HandlerPool:
         if self._busy > self._threads:
             self._threads += 1
             threading.Thread(target=self._serve, name="laneway-handler", daemon=True).start()
-        self._jobs.put((message, future))
+        self._jobs.append((message, future))
+        if self._is_quick and not self._burst:
+            self._burst = future.get_loop().call_later(_BURST_SECONDS, self._finish)
+            # By then the loop has started all that it can.
+            future.get_loop().call_soon(self._wakes.put, True)
+        elif not self._burst:
+            self._wakes.put(True)
         return future
 
     def close(self) -> None:
-        self._jobs.put(None)
+        self._wakes.put(False)
 
     def _serve(self) -> None:
-        while job := self._next_job():
-            message, future = job
-            # The thread's next handler must not see this one's context variables.
-            error = contextvars.Context().run(self._handle, message)
-            self._finished.append((future, error))
-            # Waking the loop takes a system call, which handlers that finish together share.
-            if not self._is_loop_woken:
-                self._is_loop_woken = True
-                # The loop is closed if the handler has outlived its client.
-                with contextlib.suppress(RuntimeError):
-                    future.get_loop().call_soon_threadsafe(self._finish)
+        while self._wait():
+            while job := self._next_job():
+                self._run(*job)
         # For the next thread.
         self.close()
         _django.close_idle_connections()
 
-    def _next_job(self) -> tuple[Message, asyncio.Future[None]] | None:
+    def _wait(self) -> bool:
         try:
-            return self._jobs.get(timeout=_django.IDLE_SECONDS)
+            return self._wakes.get(timeout=_django.IDLE_SECONDS)
         except queue.Empty:
             _django.close_idle_connections()
-        return self._jobs.get()
+        return self._wakes.get()
+
+    def _next_job(self) -> tuple[Message, asyncio.Future[None]] | None:
+        try:
+            return self._jobs.popleft()
+        except IndexError:
+            return None
+
+    def _run(self, message: Message, future: asyncio.Future[None]) -> None:
+        started = monotonic()
+        # The thread's next handler must not see this one's context variables.
+        self._finished.append((future, contextvars.Context().run(self._handle, message)))
+        self._is_quick = monotonic() - started < _QUICK_SECONDS
+        if not self._is_loop_woken and not (self._burst and self._jobs):
+            self._is_loop_woken = True
+            # The loop is closed if the handler has outlived its client.
+            with contextlib.suppress(RuntimeError):
+                future.get_loop().call_soon_threadsafe(self._finish)
 
     def _handle(self, message: Message) -> BaseException | None:
         try:
@@ -250,6 +276,11 @@ class HandlerPool:
 
     def _finish(self) -> None:
         self._is_loop_woken = False
+        if self._burst:
+            self._burst.cancel()
+            self._burst = None
+            for _ in range(len(self._jobs)):
+                self._wakes.put(True)
         while self._finished:
             future, error = self._finished.popleft()
             self._busy -= 1
