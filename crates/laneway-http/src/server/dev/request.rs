@@ -26,12 +26,13 @@ use crate::sqs::{Protocol, batch, form};
 const SEARCHED_BYTES_MAX: usize = 1 << 20;
 
 /// The fields that hold the items of a request.
-const LISTS: [&str; 6] = [
+const LISTS: [&str; 7] = [
     "items",
     "operations",
     "acknowledgments",
     "receipts",
     "ack",
+    "results",
     "messages",
 ];
 
