@@ -1764,6 +1764,8 @@ export interface components {
       ack?: string[];
       maxMessages?: number | null;
       onePerGroup?: boolean;
+      prefetch?: number;
+      results?: (string | components['schemas']['JobAck'])[];
       visibilityTimeout?: number | null;
       waitTime?: number | null;
     };
@@ -2778,7 +2780,9 @@ export interface components {
       workerId: number;
     };
     WorkerHints: {
+      acksTakeResults?: boolean;
       mayPrefetch: boolean;
+      mayPrefetchJobs?: boolean;
       needsBackoff: boolean;
       onePerGroup?: boolean;
       unorderedGroups?: boolean;

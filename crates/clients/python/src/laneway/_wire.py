@@ -1232,6 +1232,8 @@ class ReceiveRequest(TypedDict):
     ack: NotRequired[list[str]]
     maxMessages: NotRequired[int | None]
     onePerGroup: NotRequired[bool]
+    prefetch: NotRequired[int]
+    results: NotRequired[list[str | JobAck]]
     visibilityTimeout: NotRequired[int | None]
     waitTime: NotRequired[int | None]
 
@@ -2073,7 +2075,9 @@ class WorkerFigures(TypedDict):
 
 
 class WorkerHints(TypedDict):
+    acksTakeResults: NotRequired[bool]
     mayPrefetch: bool
+    mayPrefetchJobs: NotRequired[bool]
     needsBackoff: bool
     onePerGroup: NotRequired[bool]
     unorderedGroups: NotRequired[bool]

@@ -138,7 +138,7 @@ export class MessageSource implements Source<string> {
       waitTime: waitMs / 1000,
       ack: ack.receipts.length > 0 && !hasResults ? ack.receipts.map(({ receipt }) => receipt) : undefined,
       prefetch,
-    } satisfies Routes['POST /v1/queues/{id}/receive']['body'] & { prefetch?: number });
+    } satisfies Routes['POST /v1/queues/{id}/receive']['body']);
     try {
       const { body, text } = await this.#lost.track((ids) =>
         this.#transport.exchange('POST /v1/queues/{id}/receive', {
@@ -150,7 +150,7 @@ export class MessageSource implements Source<string> {
           signal,
         }),
       );
-      const hints: Received<string>['hints'] = body.hints;
+      const { hints } = body;
       if (hints && performance.now() < this.#plainUntil) hints.mayPrefetchJobs = false;
       else if (hints) this.takesResults = hints.acksTakeResults ?? false;
       // The retry goes to `#ack`, which fails a job whose result is too large.

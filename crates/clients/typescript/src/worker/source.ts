@@ -86,7 +86,7 @@ export interface Received<R> {
   readonly bytes: number;
   readonly verdicts: Verdict[];
   /** A broker before 0.4 sends none. */
-  readonly hints?: (WorkerHints & { acksTakeResults?: boolean; mayPrefetchJobs?: boolean }) | null;
+  readonly hints?: WorkerHints | null;
   /** Only for a job worker: whether these jobs may wait for a handler. */
   mayPrefetchJobs?: boolean;
 }
