@@ -19,7 +19,7 @@ from .batcher import BatchDispatcher, Batched
 from .dispatcher import Dispatcher, StartHandler
 from .leases import Lease
 from .outcomes import Failed, fail
-from .planner import Load, Planner, Request
+from .planner import POLLS_MAX, Load, Planner, Request
 from .prefetch import JOB_WAIT_SECONDS_MAX, Prefetch
 from .settler import Settler
 from .source import Rejections, Settlement, Source, is_transient, is_undecided
@@ -36,10 +36,12 @@ _PREFETCH_MAX = 10_000
 _POLL_SECONDS = 2
 # The least time between empty polls. A node that is shutting down responds to them at once.
 _POLL_PAUSE = 0.1
+# While enough polls wait, a lone message's handler and outcome go before the work of starting another.
+_SPARE_POLL_DELAY = 0.001
 # A request that takes longer no longer holds back other settlements.
 _LATE_SECONDS = 1.0
 # While prefetched jobs last, an outcome waits this long for others to share its request.
-_LINGER_SECONDS = 0.01
+_LINGER_SECONDS = 0.015
 # Receiving pauses while so many finished messages wait for the broker or for the end of a delay.
 _FINISHED_MAX = 10_000
 # It also pauses after jobs were given back because of a suspect, since a backlog may have many more.
@@ -282,6 +284,8 @@ class AsyncWorker:
 
         async def run() -> None:
             try:
+                if request.kind == "poll" and len(self._leases) == 1 and len(self._open) >= POLLS_MAX:
+                    await asyncio.sleep(_SPARE_POLL_DELAY)
                 self._settler.finish(settlements, await self._exchange(request, settlements))
             finally:
                 del self._open[task]

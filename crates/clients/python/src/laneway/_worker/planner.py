@@ -14,7 +14,7 @@ from .prefetch import Prefetch
 
 _NODES_MAX = 3
 # Two for each node, so that one waits while the other leases.
-_POLLS_MAX = 2 * _NODES_MAX
+POLLS_MAX = 2 * _NODES_MAX
 SPREAD_SETTLES_MAX = 4
 # A worker keeps one poll after this long without a message, and for this long after a failure.
 _RECENT_SECONDS = 10.0
@@ -120,6 +120,6 @@ class Planner:
         if not spreads:
             # A retry does not wait, so it succeeds even if every long poll is cut off.
             return Request("receive" if self._has_failed else "poll", size())
-        missing = min(max(self._prefetch.concurrency - load.runs, 1), _POLLS_MAX) - len(polls)
+        missing = min(max(self._prefetch.concurrency - load.runs, 1), POLLS_MAX) - len(polls)
         node = min(range(self._nodes), key=polls.count)
         return Request("poll", size(1 if has_backlog else missing), node) if missing > 0 else None
