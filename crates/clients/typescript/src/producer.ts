@@ -174,7 +174,7 @@ export class Producer {
     const messages: Pending[] = [];
     let bytes = 0;
     const fits = (next: Pending | undefined): next is Pending => {
-      const [first] = messages;
+      const first = messages[0];
       if (!next || !first) return next !== undefined;
       return (
         messages.length < this.#sink.messagesMax &&
@@ -256,8 +256,9 @@ function finishAttempt(
   }
   let transient: UnavailableError | undefined;
   let full: LanewayError | undefined;
-  for (const [index, result] of results.entries()) {
-    const message = messages[index];
+  let index = 0;
+  for (const result of results) {
+    const message = messages[index++];
     if (!message?.finish) continue;
     if (result instanceof UnavailableError) {
       if (!transient?.maybeApplied) transient = result;

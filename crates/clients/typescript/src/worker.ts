@@ -92,7 +92,8 @@ export class QueueWorker<R> implements Worker {
   readonly #open = new Map<Request, AbortController | undefined>();
   /** Counts the calls of the handler that have ended. */
   #handled = 0;
-  #handledAtPump = 0;
+  /** Whether a prefetched job has started since the last pump. */
+  #hasTakenPrefetched = false;
   #gatherUntil: number | undefined;
   #stallTimer: NodeJS.Timeout | undefined;
   #receiveFailures = 0;
@@ -205,14 +206,13 @@ export class QueueWorker<R> implements Worker {
   }
 
   /**
-   * In the worker command, even a job that never waits takes a turn of the event loop. While jobs end in every turn,
-   * their acks wait to fill a request.
+   * In the worker command, even a job that never waits takes a turn of the event loop. While prefetched jobs start
+   * in every turn, the acks wait to fill a request.
    */
   #gathersAcks(): boolean {
-    const hasProgress = this.#handled > this.#handledAtPump;
-    this.#handledAtPump = this.#handled;
-    if (!hasProgress || this.#running.size === 0 || !this.#planner.prefetchesJobs) return false;
-    return this.#turnAt < (this.#gatherUntil ??= this.#turnAt + TURN_MS_MAX);
+    const hasProgress = this.#hasTakenPrefetched && this.#running.size > 0;
+    this.#hasTakenPrefetched = false;
+    return hasProgress && this.#turnAt < (this.#gatherUntil ??= this.#turnAt + TURN_MS_MAX);
   }
 
   /** An aborted poll may have leased messages. Only a receive can report it, and what that gets is given back. */
@@ -288,7 +288,10 @@ export class QueueWorker<R> implements Worker {
   async #start(request: Request): Promise<void> {
     const poll = request.kind === 'poll' ? new AbortController() : undefined;
     this.#open.set(request, poll);
-    await (request.kind === 'settle' ? this.#settler.sendNext() : this.#receive(request, poll?.signal));
+    // Someone may wait for a job's result, so that goes first.
+    if (poll && this.#settler.outcomes) await nextTurn();
+    if (request.kind === 'settle') await this.#settler.sendNext();
+    else if (!poll || this.#stoppedAt === undefined) await this.#receive(request, poll?.signal);
     this.#open.delete(request);
     this.#schedule();
   }
@@ -411,6 +414,7 @@ export class QueueWorker<R> implements Worker {
       if (batch.lane !== undefined) this.#runningLanes.add(batch.lane);
       this.#ready.delete(batch);
       this.#running.add(batch);
+      this.#hasTakenPrefetched ||= batch.isPrefetchedJob;
       return batch;
     }
     return undefined;

@@ -408,13 +408,13 @@ function encode(settlements: readonly Settlement<string>[]): {
     fail: new Items<Nack>(),
     deadLetter: new Items<Nack>(),
   };
-  for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
+  settlements.forEach(({ batch, from, to, ending }, owner) => {
     for (const delivery of batch.deliveries.slice(from, to)) {
       if (delivery.transaction !== 'committed') items.ack.add(owner, delivery);
     }
-    if (!ending) continue;
+    if (!ending) return;
     const [receipt, ...later] = batch.deliveries.slice(to).map((delivery) => delivery.receipt);
-    if (receipt === undefined) continue;
+    if (receipt === undefined) return;
     switch (ending.action) {
       case 'release':
         items.release.add(owner, ending.deferMs ? { receipt, delay: Math.ceil(ending.deferMs / 1000) } : receipt);
@@ -434,7 +434,7 @@ function encode(settlements: readonly Settlement<string>[]): {
         ending satisfies never;
     }
     for (const other of later) items.release.add(owner, other);
-  }
+  });
   return items;
 }
 

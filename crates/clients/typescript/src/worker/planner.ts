@@ -87,10 +87,6 @@ export class Planner {
     return load.outcomes && maySettle ? { kind: 'settle' } : undefined;
   }
 
-  get prefetchesJobs(): boolean {
-    return this.#prefetch.jobRoom(this.#streak) > 0;
-  }
-
   get #hasBacklog(): boolean {
     return this.#score >= BACKLOG_SCORE;
   }

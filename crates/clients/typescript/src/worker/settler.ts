@@ -66,7 +66,7 @@ export class Settler<R> {
 
   /** A settlement without a verdict is retried. */
   apply(settlements: readonly Settlement<R>[], verdicts: readonly Verdict[]): void {
-    for (const [index, { batch, to, ending }] of settlements.entries()) {
+    settlements.forEach(({ batch, to, ending }, index) => {
       const verdict = verdicts[index] ?? 'retry';
       if (verdict === 'retry') {
         this.#failed.add(batch);
@@ -78,7 +78,7 @@ export class Settler<R> {
         if (verdict === 'lost') this.#events.lost(batch);
         this.update(batch);
       }
-    }
+    });
     if (this.#failed.size > 0 && !this.#retrying) void this.#retry();
   }
 

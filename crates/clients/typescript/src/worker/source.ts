@@ -138,9 +138,9 @@ export function mergeVerdicts(
   owners: readonly number[],
   ofItem: (index: number) => Verdict,
 ): Verdict[] {
-  for (const [index, owner] of owners.entries()) {
+  owners.forEach((owner, index) => {
     const verdict = ofItem(index);
     if (verdict !== 'ok' && verdicts[owner] !== 'retry') verdicts[owner] = verdict;
-  }
+  });
   return verdicts;
 }
