@@ -324,3 +324,11 @@ for (const status of [400, 413, 429, 507]) {
 test('jobs that come one at a time cause no prefetch', async () => {
   assert(!prefetches(await simulate({ jobs: many(40).map((_, at) => ({ ...QUICK, readyAt: at * 170 })) })));
 });
+
+test('a job with few attempts goes back if prefetched jobs have taken its handler', async () => {
+  const jobs = [QUICK, { ...QUICK, maxAttempts: 2 }, ...many(750, { does: 'wait', ms: 12 })];
+  let receives = 0;
+  const fault = ({ verb }) => verb === 'receive' && ++receives === 2 && 'late';
+  const world = await simulate({ jobs, fault, checksWaits: true, options: { concurrency: 2 } });
+  assert.equal(verbs(world)[1], 'release');
+});
