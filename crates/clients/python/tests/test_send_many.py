@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import pickle
 
 import pytest
 from conftest import Queue
@@ -88,3 +89,11 @@ def test_the_inline_mode_runs_the_jobs_and_the_middleware(double, laneway_inline
     double._client.use(lambda item, call_next: item.attributes.update(tenant="a") or call_next())
     send_many(double, [{"n": 1}, double.call(2)])
     assert [(each.result, each.attributes["tenant"]) for each in laneway_inline] == [(2, "a"), (4, "a")]
+
+
+def test_its_error_reaches_another_process(double):
+    with pytest.raises(laneway.SendManyError, match="a dict of arguments or a call, not int") as caught:
+        send_many(double, [{"n": 1}, 2])
+    copy = pickle.loads(pickle.dumps(caught.value))
+    assert (str(copy), list(copy.errors)) == (str(caught.value), [1])
+    assert copy.handles == [caught.value.handles[0].id, None]

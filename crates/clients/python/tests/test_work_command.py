@@ -260,3 +260,9 @@ def test_an_error_that_ends_one_worker_ends_the_command(shop):
     with shop.working("cron", "coroutines", status=1):
         pass
     assert "cannot go on: cannot put the schedule of the job 'f'" in shop.log.read_text()
+
+
+def test_prefetch_lets_a_job_wait_for_the_only_handler(shop):
+    handles = [shop.send("wait", path="never") for _ in range(2)]
+    with shop.working("blocking", "--concurrency", "1", "--prefetch", "1", "--shutdown-timeout", "0"):
+        wait_until(lambda: all(each.status()["state"] == "running" for each in handles))

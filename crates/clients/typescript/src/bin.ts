@@ -24,6 +24,7 @@ Runs the jobs and handlers that the modules declare or import, until SIGTERM or 
   --processes N                 instead, run them in up to N child processes for each queue
   --max-jobs-per-process N      replace a child process after this many jobs
   --max-memory-per-process MIB  replace a child process that holds more memory after a job
+  --prefetch N                  jobs that may wait for a handler; 0 turns prefetch off (default: adaptive)
   --timeout SECONDS             fail an attempt after this time (default: no limit)
   --on-timeout ACTION           retry at once, or wait until the handler has ended (default: retry)
   --start-timeout SECONDS       fail an attempt whose new child process takes longer to load the modules (default 120)
@@ -36,6 +37,7 @@ Runs the jobs and handlers that the modules declare or import, until SIGTERM or 
 const NUMBER_FLAGS = {
   concurrency: { type: 'string' },
   processes: { type: 'string' },
+  prefetch: { type: 'string' },
   'max-jobs-per-process': { type: 'string' },
   'max-memory-per-process': { type: 'string' },
   timeout: { type: 'string' },
@@ -80,6 +82,7 @@ function parseFlags(): Settings | undefined {
   };
   const options = {
     concurrency: number('processes', 1, 1_000) ?? number('concurrency', 1, 10_000) ?? 8,
+    prefetch: number('prefetch', 0, 10_000),
     timeoutMs: number('timeout', 0.001, 2_000_000, 1000),
     onTimeout: checkOnTimeout(values['on-timeout'], '--on-timeout'),
     leaseSeconds: number('lease', 1, 3_600),

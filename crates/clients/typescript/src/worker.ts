@@ -319,7 +319,7 @@ export class QueueWorker<R> implements Worker {
       this.#planner.noteResponse(request.size, deliveries.length, performance.now(), received.mayPrefetchJobs);
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
-      if (deliveries.length > 0) this.#accept(received, requestedAt);
+      if (deliveries.length > 0) this.#accept(received, request, requestedAt);
     } catch (error) {
       this.#settler.apply(acks, []);
       this.#planner.noteFailure((error as Partial<LanewayError>).code, performance.now());
@@ -336,7 +336,15 @@ export class QueueWorker<R> implements Worker {
     }
   }
 
-  #accept({ deliveries, bytes, hints, mayPrefetchJobs }: Received<R>, requestedAt: number): void {
+  #accept(
+    { deliveries, bytes, hints, mayPrefetchJobs }: Received<R>,
+    request: ReceiveRequest,
+    requestedAt: number,
+  ): void {
+    // The response may have waited for a blocked event loop, and its jobs may have been cancelled since.
+    const isLate =
+      request.kind !== 'poll' && request.prefetch && this.#prefetch.isLate(performance.now() - requestedAt);
+    if (isLate) this.#prefetch.reset();
     const batches = toBatches(deliveries, !hints?.unorderedGroups);
     this.#outcomes.needsBackoff = hints?.needsBackoff ?? false;
     const isOrdered = batches[0]?.lane !== undefined;
@@ -346,9 +354,9 @@ export class QueueWorker<R> implements Worker {
     this.#unfinished += deliveries.length;
     for (const batch of batches) {
       this.#ready.add(batch);
-      if (this.#stoppedAt !== undefined) this.#giveBack(batch);
+      if (this.#stoppedAt !== undefined || isLate) this.#giveBack(batch);
     }
-    if (this.#stoppedAt === undefined)
+    if (this.#stoppedAt === undefined && !isLate)
       for (const batch of this.#settings.gate?.admit(batches) ?? []) this.#giveBack(batch, DEFER_MS);
     this.#turnAt = performance.now();
     this.#startHandlers();

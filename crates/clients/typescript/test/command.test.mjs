@@ -317,3 +317,9 @@ test('mistakes end it with a message and the code 2', async (t) => {
     assert.match(worker.log, message);
   }
 });
+
+test('--prefetch lets a job wait for the only handler', async (t) => {
+  const { send, file } = start(t, 'jobs.mjs', '--concurrency', '1', '--prefetch', '1');
+  for (const handle of [await send('wait', { file }), await send('wait', { file })])
+    await until(async () => (await handle.status()).state === 'running');
+});

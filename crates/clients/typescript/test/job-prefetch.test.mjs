@@ -50,3 +50,23 @@ test('a broker without the hints gets the receives of 0.7', async (t) => {
   const { receives } = await run(t, { fault: () => ({ revive }) });
   assert(!receives.some(({ prefetch, results }) => prefetch ?? results));
 });
+
+test('prefetched jobs go back if their response waited for a blocked event loop', async (t) => {
+  const startedAt = performance.now();
+  const late = [];
+  let [hasBlocked, released] = [false, ''];
+  const revive = (key, value) => {
+    if (key === 'messages') late.push(...value);
+    return value;
+  };
+  const fault = ({ path, body }) => {
+    if (path.endsWith('/release')) released += body;
+    if (hasBlocked || !body.includes('"prefetch"')) return undefined;
+    hasBlocked = true;
+    // No receive so far has taken this long.
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, performance.now() - startedAt + 150);
+    return { revive };
+  };
+  await run(t, { fault });
+  assert(late.length > 0 && late.every(({ receipt }) => released.includes(receipt)));
+});

@@ -55,8 +55,10 @@ class Bulk:
 
     def _item_of(self, given: Mapping[str, Any] | JobCall) -> dict[str, Any]:
         job = self._job
-        if not isinstance(given, JobCall):
+        if isinstance(given, (dict, Mapping)):
             return {**self._template, "body": _json.dumps(job._signature.encode((), given))}
+        if not isinstance(given, JobCall):
+            raise TypeError(f"each job must be a dict of arguments or a call, not {type(given).__name__}")
         if (given.queue, given.name) != (job.queue, job.name):
             raise TypeError(f"the job {job.name!r} cannot send a call of {given.name!r} in {given.queue!r}")
         return JobCall(job.queue, job.name, given.arguments, {**job._options, **given.options})._kept_item(

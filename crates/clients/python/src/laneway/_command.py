@@ -75,6 +75,8 @@ def add_flags(work: argparse.ArgumentParser) -> None:
         ),
     ]:
         work.add_argument(flag, type=kind, default=default, metavar="SECONDS", help=text)
+    text = "jobs that may wait for a handler; 0 turns prefetch off (default: adaptive)"
+    work.add_argument("--prefetch", type=_number(int, 0, 10_000), metavar="N", help=text)
     text = "with wait, a job that has timed out is retried only once its handler has ended (default retry)"
     work.add_argument("--on-timeout", choices=["retry", "wait"], help=text)
     for flag, unit, text in [
@@ -133,6 +135,7 @@ def _choose(args: argparse.Namespace) -> tuple[Queues, list[DeclaredHandler]]:
 def _options(args: argparse.Namespace) -> WorkerOptions:
     return {
         "concurrency": args.processes or args.concurrency or _CONCURRENCY_DEFAULT,
+        "prefetch": args.prefetch,
         "lease_seconds": args.lease,
         "shutdown_timeout": args.shutdown_timeout,
         "timeout": args.timeout,

@@ -95,6 +95,11 @@ class SendManyError(LanewayError):
     errors: dict[int, Exception]
     """By index, what `send` would have raised."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A handle belongs to its client, so a pickle has the job's id in its place."""
+        ids = [getattr(each, "id", each) for each in self.handles]
+        return type(self), self.args, {**vars(self), "handles": ids}
+
 
 class JobCancelled(BaseException):
     """Ends a job that was cancelled, timed out or lost its lease. `except Exception` does not catch it."""

@@ -79,6 +79,11 @@ export class Prefetch {
     this.#receiveMs = Math.min(ms, this.#receiveMs * (1 + SMOOTHING));
   }
 
+  /** Whether the jobs of a receive that took this long have waited too long already. */
+  isLate(ms: number): boolean {
+    return ms > this.#receiveMs + JOB_WAIT_MS_MAX;
+  }
+
   /** Forgets the measurements, after they proved too optimistic. */
   reset(): void {
     this.#samples = 0;
