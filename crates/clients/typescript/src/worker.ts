@@ -431,13 +431,15 @@ export class QueueWorker<R> implements Worker {
   async #occupySlot(handler: Handler, first: Batch<R>): Promise<void> {
     for (let batch: Batch<R> | undefined = first; batch; batch = this.#claimSlot()) {
       for (let delivery = batch.current; delivery && !batch.ending && !batch.postponed; delivery = batch.current) {
-        for (let wait = this.#pause(); wait; wait = this.#pause()) await wait;
-        const now = (batch.startedAt = performance.now());
+        let now = performance.now();
+        for (let wait; (wait = this.#pause(now)); now = performance.now()) await wait;
+        batch.startedAt = now;
         const mustStop = this.#mustStop(batch, now);
         const ending = mustStop ? RELEASE : await this.#handle(handler, batch, delivery, now);
         // It was abandoned.
         if (batch.ending) return;
-        if (!mustStop) this.#outcomes.observe(batch, delivery, ending, performance.now() - now);
+        if (!mustStop && this.#settings.observe)
+          this.#outcomes.observe(batch, delivery, ending, performance.now() - now);
         this.#conclude(batch, ending);
         if (this.#running.size > this.#prefetch.concurrency) break;
       }
@@ -446,8 +448,8 @@ export class QueueWorker<R> implements Worker {
   }
 
   /** What to wait for, if anything, before another handler starts. */
-  #pause(): Promise<unknown> | undefined {
-    if (performance.now() - this.#turnAt <= TURN_MS_MAX) return catchUp();
+  #pause(now = performance.now()): Promise<unknown> | undefined {
+    if (now - this.#turnAt <= TURN_MS_MAX) return catchUp(now);
     return nextTurn().then(() => (this.#turnAt = performance.now()));
   }
 

@@ -14,8 +14,7 @@ const watched = new Set<Stalls>();
 let pause: Promise<void> | undefined;
 
 /** After a stall, returns a short wait until the workers have sent what is due. Ask again, and start a handler in that turn. */
-export function catchUp(): Promise<void> | undefined {
-  const now = performance.now();
+export function catchUp(now = performance.now()): Promise<void> | undefined {
   for (const stalls of watched)
     if (!pause && stalls.isBehind(now)) pause = sleep(CATCH_UP_POLL_MS).then(() => (pause = undefined));
   return pause;
