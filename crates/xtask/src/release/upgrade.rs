@@ -22,7 +22,93 @@ use crate::walkthrough;
 /// The differences that are no faults: they correct a wrong result, close a security hole, or change only
 /// internals that an old test relies on. Each has the check that finds it, the name under which it is
 /// reported, and the reason. A new release starts with an empty list.
-const ACCEPTED: &[(Check, &str, &str)] = &[];
+const ACCEPTED: &[(Check, &str, &str)] = &[
+    (
+        Check::Python,
+        "test_options.py::test_the_table_has_each_option_with_its_default[Job options]",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Python,
+        "test_options.py::test_the_table_has_each_option_with_its_default[Worker options]",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Python,
+        "test_options.py::test_the_table_has_each_option_with_its_default[Message queue options]",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Python,
+        "test_options.py::test_the_table_has_each_flag_of_the_worker_command",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Python,
+        "test_django.py::test_each_handler_has_the_session_of_a_new_connection",
+        PRIVATE_NAME,
+    ),
+    (
+        Check::Python,
+        "test_failover.py::test_celery_does_not_reuse_a_connection_that_was_idle_for_long",
+        PRIVATE_NAME,
+    ),
+    (
+        Check::Python,
+        "test_sleep.py::test_a_refused_sleep_or_result_fails_only_its_job",
+        MOCKS_ACK,
+    ),
+    (
+        Check::Python,
+        "test_django_project.py::test_a_name_that_is_no_task_imports_nothing[shop.script.main]",
+        UNKNOWN_JOB,
+    ),
+    (
+        Check::Python,
+        "test_django_project.py::test_a_name_that_is_no_task_imports_nothing[shop.missing.main]",
+        UNKNOWN_JOB,
+    ),
+    (
+        Check::Python,
+        "test_django_project.py::test_a_name_that_is_no_task_imports_nothing[shop..]",
+        UNKNOWN_JOB,
+    ),
+    (
+        Check::Python,
+        "test_django_project.py::test_a_name_that_is_no_task_imports_nothing[os.path.join]",
+        UNKNOWN_JOB,
+    ),
+    (
+        Check::Typescript,
+        "the table \"Job options\" has each option",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Typescript,
+        "the table \"Worker options\" has each option",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Typescript,
+        "the table \"Message queue options\" has each option",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Typescript,
+        "the table has each flag of the worker command",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Typescript,
+        "a refused sleep or result fails its job",
+        MOCKS_ACK,
+    ),
+];
+
+const NEW_OPTIONS: &str = "the old manual lacks the options that were added since";
+const PRIVATE_NAME: &str = "it uses a private name that has moved";
+const MOCKS_ACK: &str = "it mocks only /ack, and a result can now go with a receive";
+const UNKNOWN_JOB: &str = "a job with one attempt no longer dies at the first worker that does not know it";
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
 const PAGES: [&str; 7] = [
