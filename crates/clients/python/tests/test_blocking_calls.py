@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from functools import partial
+from http.client import HTTPConnection
 
 import aiohttp
 import pytest
@@ -243,3 +244,20 @@ def test_a_send_and_its_result_need_no_other_thread(proxied, job, monkeypatch):
         assert started(handle.result).exception(WAIT).state == "cancelled"
     finally:
         released.set()
+
+
+def test_instrumentation_of_http_client_sees_a_request_that_skips_aiohttp(proxy, job, monkeypatch):
+    seen, putrequest = [], HTTPConnection.putrequest
+
+    def record(connection, method, url, **options):
+        if connection.port == proxy.server_address[1]:
+            seen.append(url.rpartition("/")[2])
+        putrequest(connection, method, url, **options)
+
+    monkeypatch.setattr("laneway._blocking.LATE_SECONDS", WAIT)
+    monkeypatch.setattr(HTTPConnection, "putrequest", record)
+    # A call through the loop lets it finish with the fixture's send first.
+    job.send().status()
+    seen.clear()
+    assert job.send().id != job.send().id
+    assert seen == ["messages"] * 2

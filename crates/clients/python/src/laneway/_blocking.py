@@ -40,7 +40,7 @@ class _Connection:
         url = URL(node.url)
         host = url.raw_host or ""
         # Connecting cannot be aborted, so a node that is slow at it is left to the event loop.
-        http = (
+        http = self._http = (
             HTTPSConnection(host, url.port, timeout=LATE_SECONDS, context=settings.trust.context)
             if url.scheme == "https"
             else HTTPConnection(host, url.port, timeout=LATE_SECONDS)
@@ -55,7 +55,8 @@ class _Connection:
         common = {"Host": url.raw_authority, "Accept": "*/*", "User-Agent": aiohttp.http.SERVER_SOFTWARE}
         if url.is_default_port():
             common["Host"] = common["Host"].removesuffix(f":{url.port}")
-        self._headers = _lines(common | settings.headers)
+        self._headers = common | settings.headers
+        self._header_lines = _lines(self._headers)
         # `None` unless it can take another request.
         self.idle_since: float | None = None
 
@@ -71,7 +72,10 @@ class _Connection:
     def round_trip(self, path: str, body: bytes, headers: Mapping[str, str]) -> Response:
         self.idle_since = None
         method, length = ("POST", f"Content-Length: {len(body)}\r\n") if body else ("GET", "")
-        head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._headers}{_lines(headers)}{length}\r\n"
+        if _is_instrumented():
+            self._http.request(method, self._prefix + path, body or None, {**self._headers, **headers})
+            return self._read(self._http.getresponse())
+        head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._header_lines}{_lines(headers)}{length}\r\n"
         self.sock.sendall(head.encode() + body)
         # `http.client` parses headers slowly, so it gets all but a success that has arrived in one piece.
         start, separator, content = (data := self._reader.peek()).partition(b"\r\n\r\n")
@@ -79,11 +83,14 @@ class _Connection:
             self._reader.read(len(data))
             self.idle_since = monotonic()
             return Response(*found, content)
-        with HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: self._reader))) as response:
+        # The response closes its reader.
+        reader, self._reader = self._reader, self.sock.makefile("rb")
+        return self._read(HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: reader))))
+
+    def _read(self, response: HTTPResponse) -> Response:
+        with response:
             response.begin()
             content = response.read()
-        # The response has closed the last one.
-        self._reader = self.sock.makefile("rb")
         self.idle_since = None if response.will_close else monotonic()
         return Response(response.status, cast("Mapping[str, str]", response.headers), content)
 
@@ -207,5 +214,11 @@ def _lines(headers: Mapping[str, str]) -> str:
     return "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
 
 
-def _is_original(method: object) -> bool:
-    return method.__module__ == "aiohttp.client" and not hasattr(method, "__wrapped__")
+def _is_instrumented() -> bool:
+    """Whether a tracing library has replaced a method of `http.client`, and so must see each request."""
+    methods = HTTPConnection.request, HTTPConnection.putrequest, HTTPConnection.getresponse
+    return not all(_is_original(each, "http.client") for each in methods)
+
+
+def _is_original(method: object, module: str = "aiohttp.client") -> bool:
+    return method.__module__ == module and not hasattr(method, "__wrapped__")
