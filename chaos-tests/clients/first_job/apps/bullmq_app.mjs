@@ -1,11 +1,12 @@
-import { Queue, QueueEvents, Worker } from 'bullmq';
+import { createRequire } from 'node:module';
 
 import { work } from './handler.mjs';
 
+const { Queue, QueueEvents, Worker } = createRequire(import.meta.url)('bullmq');
 const { hostname, port } = new URL(process.env.REDIS_URL ?? '');
 const connection = { host: hostname, port: Number(port) };
 const queue = new Queue('jobs', { connection });
-/** @type {QueueEvents | undefined} */
+/** @type {{ waitUntilReady(): Promise<unknown> }} */
 let events;
 
 /** @param {number} ms */
@@ -21,4 +22,7 @@ export async function call() {
   await (await send(0)).waitUntilFinished(events);
 }
 
-if (process.argv[2] === 'work') new Worker('jobs', (job) => work(job.data), { connection, concurrency: 8 });
+/** @param {{ data: { ms: number } }} job */
+const handle = (job) => work(job.data);
+
+if (process.argv[2] === 'work') new Worker('jobs', handle, { connection, concurrency: 8 });

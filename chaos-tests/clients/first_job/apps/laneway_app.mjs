@@ -1,7 +1,8 @@
-import { Client } from 'laneway';
+import { createRequire } from 'node:module';
 
 import { work } from './handler.mjs';
 
+const { Client } = createRequire(import.meta.url)('laneway');
 const task = new Client().messageQueue('jobs').job('task', work);
 
 /** @param {number} ms */

@@ -1,3 +1,4 @@
+# mypy: allow-untyped-decorators
 from handler import work
 
 import laneway
