@@ -31,7 +31,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     let queue = call.queue().await?;
     let request = ReceiveRequest {
         messages_max: body.max_messages.unwrap_or(1),
-        wait_seconds: body.wait_time.or((body.prefetch > 0).then_some(0)),
+        wait_seconds: body.wait_time.or_else(|| (body.prefetch > 0).then_some(0)),
         visibility_seconds: body.visibility_timeout,
         ..ReceiveRequest::default()
     };
