@@ -26,6 +26,7 @@ async fn as_worker(broker: &Broker, queue: &str, body: Value) -> Value {
 async fn only_jobs_that_a_crash_cannot_end_are_prefetched() {
     let broker = &Broker::start().await;
     create(broker, json!({"name": "dead"})).await;
+    create(broker, json!({"name": "dead-fifo", "type": "fifo"})).await;
     let redrive = |limit: u32| json!({"redrive": {"deadLetterQueue": "dead", "maxReceiveCount": limit}});
     let cases = [
         (json!({}), json!({}), true),
@@ -40,7 +41,7 @@ async fn only_jobs_that_a_crash_cannot_end_are_prefetched() {
         (json!({"fairGroups": true}), json!({"groupId": "g"}), false),
         (json!({"limits": {"maxInFlight": 9}}), json!({}), false),
         (
-            json!({"type": "fifo"}),
+            json!({"type": "fifo", "redrive": {"deadLetterQueue": "dead-fifo", "maxReceiveCount": 5}}),
             json!({"groupId": "g", "dedupId": "d"}),
             false,
         ),
