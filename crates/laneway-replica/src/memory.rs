@@ -4,6 +4,7 @@
 //! limit are for edits and for work that was already accepted. Stored state above its limit takes up to half
 //! of the room for request bodies and nothing else, so receives, acks and deletions can always run.
 
+mod fullness;
 mod measured;
 pub(crate) mod shares;
 pub(crate) mod usage;
@@ -11,16 +12,9 @@ pub(crate) mod usage;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use laneway_core::internal::Growth;
 use parking_lot::Mutex;
 
 use crate::error::{ErrorClass, ErrorCode, RequestError};
-
-/// The reserve is this fraction of the total.
-const RESERVE_DIVISOR: u64 = 16;
-
-/// Memory is short when less than this fraction of the total is left for stored state.
-const SHORT_DIVISOR: u64 = 8;
 
 /// Work in flight gets at least a quarter of the total. So that the largest requests fit on a small node, it
 /// also gets at least this much, or half of the total if that is less.
@@ -124,26 +118,6 @@ impl MemoryAccount {
         self.0.total - self.stored_bytes().min(self.0.stored_max)
     }
 
-    /// Whether stored state is so far above its limit that not even [`Growth::Draining`] is admitted.
-    pub fn is_overfull(&self) -> bool {
-        self.stored_bytes() >= self.0.stored_max + self.draining_reserve()
-    }
-
-    /// Whether data that a request can do without should be left out.
-    #[doc(hidden)]
-    pub fn is_short(&self) -> bool {
-        self.free_bytes(MemoryKind::Partitions) < self.0.total / SHORT_DIVISOR
-    }
-
-    /// How far [`Growth::Urgent`] may exceed the limit of stored state.
-    pub(crate) fn reserve(&self) -> u64 {
-        self.0.total / RESERVE_DIVISOR
-    }
-
-    fn draining_reserve(&self) -> u64 {
-        (self.0.total - self.0.stored_max) / 2
-    }
-
     pub fn used_bytes(&self, kind: MemoryKind) -> u64 {
         self.0.used[kind as usize].load(Ordering::Acquire)
     }
@@ -168,18 +142,6 @@ impl MemoryAccount {
     /// Charges memory before it is used. Fails with 429 if it does not fit.
     pub fn try_charge(&self, kind: MemoryKind, bytes: u64) -> Result<MemoryCharge, RequestError> {
         self.charge_within(kind, bytes, 0)
-    }
-
-    /// Charges what a command may add, until its replica has applied it and measured itself again.
-    pub fn admit(&self, kind: MemoryKind, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
-        let reserve = match growth {
-            Growth::None => return Ok(None),
-            Growth::Draining(_) => self.draining_reserve(),
-            Growth::Urgent(_) => self.reserve(),
-            Growth::Temporary(_) => self.reserve() / 2,
-            Growth::New(_) => 0,
-        };
-        self.charge_within(kind, growth.bytes(), reserve).map(Some)
     }
 
     fn charge_within(
@@ -290,26 +252,6 @@ mod tests {
             let _old_data = account.charge(Partitions, u64::MAX / 2);
             assert_eq!(account.free_bytes(Responses), (total_mib - stored_mib) << 20);
         }
-    }
-
-    #[test]
-    fn draining_goes_beyond_the_reserve_but_has_a_limit() {
-        let account = MemoryAccount::new(160);
-        let _stored = account.charge(Partitions, 100);
-        assert!(!account.is_overfull());
-        let _forwarded = account.admit(Partitions, Growth::Draining(20)).unwrap();
-        assert!(account.is_overfull());
-        assert!(account.admit(Partitions, Growth::Draining(1)).is_err());
-    }
-
-    #[test]
-    fn only_urgent_growth_uses_the_reserve() {
-        let account = MemoryAccount::new(160);
-        let _stored = account.charge(Partitions, 80);
-        assert!(account.admit(Partitions, Growth::New(1)).is_err());
-        let _edit = account.admit(Catalog, Growth::Urgent(10)).unwrap();
-        assert!(account.admit(Partitions, Growth::Urgent(1)).is_err());
-        assert!(account.admit(Partitions, Growth::None).is_ok());
     }
 
     #[test]
