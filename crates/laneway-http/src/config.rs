@@ -22,10 +22,6 @@ pub struct HttpConfig {
     /// Bytes of all request bodies held at one time; beyond it requests are refused with 429. Default 512
     /// MiB.
     pub bodies_bytes_max: usize,
-    /// The memory that this process may use. A request that cannot fit is refused with 413.
-    pub process_bytes_max: Option<u64>,
-    /// Whether the operator has set that size.
-    pub is_size_configured: bool,
     /// Open connections; on further ones, probes and scrapes are served, and other requests wait for 3 s.
     /// Default 10 000.
     pub connections_max: usize,
@@ -83,8 +79,6 @@ impl Default for HttpConfig {
         Self {
             body_bytes_max: 64 * 1024 * 1024,
             bodies_bytes_max: 512 * 1024 * 1024,
-            process_bytes_max: None,
-            is_size_configured: false,
             connections_max: 10_000,
             head_read_timeout: Duration::from_secs(120),
             body_read_timeout: Duration::from_secs(30),

@@ -101,7 +101,7 @@ impl Gateway {
         Self {
             shared: Arc::new(Shared {
                 bodies: BodyReader::new(&config, node.memory()),
-                backups: Arc::new(tokio::sync::Semaphore::new(backups_max(&node))),
+                backups: Arc::new(tokio::sync::Semaphore::new(node.memory().plan().backups.into())),
                 digest_turn: tokio::sync::Mutex::new(()),
                 pacer: Pacer::default(),
                 sends: Shedder::new(Instant::now()),
@@ -218,10 +218,4 @@ impl Gateway {
         self.bodies.reserve_peak(&mut received, peak).await?;
         Ok((parts, received))
     }
-}
-
-/// A backup buffers about 12 MiB, so one for each 64 MiB takes a fifth of the account.
-fn backups_max(node: &Node) -> usize {
-    let count = u16::try_from(node.memory().total_bytes() >> 26).unwrap_or(u16::MAX);
-    count.max(2).into()
 }

@@ -159,8 +159,6 @@ impl From<(HttpOptions, HttpSettings)> for HttpConfig {
         Self {
             body_bytes_max: options.body_bytes_max,
             bodies_bytes_max: options.bodies_bytes_max,
-            process_bytes_max: None,
-            is_size_configured: false,
             connections_max: options.connections_max,
             head_read_timeout: options.head_read_timeout,
             body_read_timeout: options.body_read_timeout,

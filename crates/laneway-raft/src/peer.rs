@@ -145,7 +145,7 @@ struct Inner {
     offer: watch::Sender<Offer>,
     introduction: Mutex<NodeIntroduction>,
     takeover: Duration,
-    memory_bytes: u64,
+    window_bytes: u64,
     book: book::Book,
     moves: moves::Moves,
     fence: fence::Fence,
@@ -192,14 +192,14 @@ impl Peers {
         Self::start_sized(transport, options, service, levels, u64::MAX).await
     }
 
-    /// As [`Peers::start_with_levels`], with windows that suit a memory account of `memory_bytes`.
+    /// As [`Peers::start_with_levels`], and limits the requests of a connection to `window_bytes`.
     #[doc(hidden)]
     pub async fn start_sized(
         transport: Arc<dyn PeerTransport>,
         options: PeerOptions,
         service: Arc<dyn PeerService>,
         levels: RangeInclusive<FeatureLevel>,
-        memory_bytes: u64,
+        window_bytes: u64,
     ) -> io::Result<Self> {
         let listener = transport.listen(&options.listen).await?;
         let inner = Arc::new(Inner {
@@ -207,7 +207,7 @@ impl Peers {
             offer: watch::Sender::new(Offer::new(*levels.start(), *levels.end())),
             introduction: Mutex::new(options.introduction),
             takeover: options.takeover,
-            memory_bytes,
+            window_bytes,
             book: book::Book::default(),
             moves: moves::Moves::default(),
             fence: fence::Fence::default(),

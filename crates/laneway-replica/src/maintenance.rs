@@ -328,7 +328,8 @@ impl Maintainer {
             self.make_snapshot(request).await;
         }
         self.checkpoints().await;
-        let _spare = self.work.catalog.context().memory.lock_spare_memory().await;
+        // Evacuation and compaction load whole messages.
+        let _headroom = self.work.catalog.context().memory.reserve_headroom().await;
         self.recycle().await;
         self.compact(&partitions).await;
         self.scrubs

@@ -5,7 +5,8 @@
 //! of the room for request bodies and nothing else, so receives, acks and deletions can always run.
 
 mod fullness;
-mod measured;
+mod plan;
+mod queue;
 pub(crate) mod shares;
 pub(crate) mod usage;
 
@@ -14,11 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+pub use self::plan::{Class, MemoryPlan, Peak, ProcessLimit};
+pub use self::queue::{Cap, READ_BYTES_MIN, Reservation, Size};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
-
-/// Work in flight gets at least a quarter of the total. So that the largest requests fit on a small node, it
-/// also gets at least this much, or half of the total if that is less.
-const IN_FLIGHT_BYTES_MIN: u64 = 80 << 20;
 
 /// What memory is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,34 +78,46 @@ pub struct MemoryAccount(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    total: u64,
-    stored_max: u64,
+    plan: MemoryPlan,
     usage: usage::Usage,
-    measured: measured::Measured,
+    queue: queue::Queue,
+    untracked: AtomicU64,
+    watermark: AtomicU64,
     owners: Mutex<shares::Owners>,
     used: [AtomicU64; MemoryKind::ALL.len()],
+    /// Reserved beyond the pool, and not part of `used`.
+    overdrawn: [AtomicU64; MemoryKind::ALL.len()],
 }
 
 impl MemoryAccount {
     pub fn new(total_bytes: u64) -> Self {
-        let in_flight = (total_bytes / 4).max(IN_FLIGHT_BYTES_MIN.min(total_bytes.div_ceil(2)));
+        Self::with_plan(MemoryPlan::new(None, total_bytes))
+    }
+
+    pub fn with_plan(plan: MemoryPlan) -> Self {
         Self(Arc::new(Shared {
-            total: total_bytes,
-            stored_max: total_bytes - in_flight,
+            plan,
             usage: usage::Usage::default(),
-            measured: measured::Measured::default(),
+            queue: queue::Queue::default(),
+            untracked: AtomicU64::new(0),
+            watermark: AtomicU64::new(u64::MAX),
             owners: Mutex::default(),
             used: Default::default(),
+            overdrawn: Default::default(),
         }))
     }
 
+    pub fn plan(&self) -> &MemoryPlan {
+        &self.0.plan
+    }
+
     pub fn total_bytes(&self) -> u64 {
-        self.0.total
+        self.0.plan.total
     }
 
     /// The limit of stored state.
     pub fn stored_bytes_max(&self) -> u64 {
-        self.0.stored_max
+        self.0.plan.stored
     }
 
     pub fn stored_bytes(&self) -> u64 {
@@ -115,11 +126,37 @@ impl MemoryAccount {
 
     /// The current limit of work in flight: the total minus stored state, counted up to its limit.
     pub fn in_flight_bytes_max(&self) -> u64 {
-        self.0.total - self.stored_bytes().min(self.0.stored_max)
+        self.0.plan.total - self.stored_bytes().min(self.0.plan.stored)
     }
 
     pub fn used_bytes(&self, kind: MemoryKind) -> u64 {
-        self.0.used[kind as usize].load(Ordering::Acquire)
+        self.pooled_bytes(kind) + self.0.overdrawn[kind as usize].load(Ordering::SeqCst)
+    }
+
+    fn pooled_bytes(&self, kind: MemoryKind) -> u64 {
+        self.0.used[kind as usize].load(Ordering::SeqCst)
+    }
+
+    fn charged_bytes(&self) -> u64 {
+        MemoryKind::ALL.map(|kind| self.used_bytes(kind)).iter().sum()
+    }
+
+    /// Records a sample of the process's anonymous memory, and the level that it should stay below.
+    pub fn record_sample(&self, process_bytes: u64, watermark: u64) {
+        let untracked = process_bytes.saturating_sub(self.charged_bytes());
+        self.0.untracked.store(untracked, Ordering::SeqCst);
+        self.0.watermark.store(watermark, Ordering::SeqCst);
+        self.0.queue.wake();
+    }
+
+    /// What the process held beyond all charges at the last sample.
+    pub fn untracked_bytes(&self) -> u64 {
+        self.0.untracked.load(Ordering::SeqCst)
+    }
+
+    fn bytes_below_watermark(&self) -> u64 {
+        let watermark = self.0.watermark.load(Ordering::SeqCst);
+        watermark.saturating_sub(self.charged_bytes() + self.untracked_bytes())
     }
 
     /// The bytes that `kind` can still take.
@@ -168,7 +205,7 @@ impl MemoryAccount {
             ErrorCode::LimitReached,
             format!(
                 "the node's memory for {share} is full (memory_bytes_max is {}): {remedy}",
-                self.0.total
+                self.0.plan.total
             ),
         ))
     }
@@ -177,22 +214,22 @@ impl MemoryAccount {
     fn share_of(&self, kind: MemoryKind) -> (u64, u64) {
         let stored = self.stored_bytes();
         if kind.is_stored() {
-            return (self.0.stored_max, stored);
+            return (self.0.plan.stored, stored);
         }
-        let within_limit = stored.min(self.0.stored_max);
+        let within_limit = stored.min(self.0.plan.stored);
         let mut used = self.sum(false);
         if kind == MemoryKind::Requests {
             // Producers keep sending to a full node, and a body is read before it can be rejected.
-            let excess = (stored - within_limit).min(self.draining_reserve());
-            used = used.max(self.used_bytes(kind) + excess);
+            let excess = (stored - within_limit).min((self.0.plan.total - self.0.plan.stored) / 2);
+            used = used.max(self.pooled_bytes(kind) + excess);
         }
-        (self.0.total - within_limit, used)
+        (self.0.plan.total - within_limit, used)
     }
 
     fn sum(&self, is_stored: bool) -> u64 {
         let kinds = MemoryKind::ALL.into_iter();
         let kinds = kinds.filter(|kind| kind.is_stored() == is_stored);
-        kinds.map(|kind| self.used_bytes(kind)).sum()
+        kinds.map(|kind| self.pooled_bytes(kind)).sum()
     }
 }
 
@@ -211,11 +248,9 @@ impl MemoryCharge {
 
     /// Sets the size. It never fails, because the memory is already in use.
     pub fn resize(&mut self, bytes: u64) {
-        let used = &self.account.0.used[self.kind as usize];
-        if bytes > self.bytes {
-            used.fetch_add(bytes - self.bytes, Ordering::AcqRel);
-        } else {
-            used.fetch_sub(self.bytes - bytes, Ordering::AcqRel);
+        adjust(&self.account.0.used[self.kind as usize], self.bytes, bytes);
+        if bytes < self.bytes {
+            self.account.0.queue.wake();
         }
         self.bytes = bytes;
     }
@@ -224,6 +259,13 @@ impl MemoryCharge {
 impl Drop for MemoryCharge {
     fn drop(&mut self) {
         self.resize(0);
+    }
+}
+
+/// Sequentially consistent, so that either a waiter sees a release or the release sees the waiter.
+fn adjust(sum: &AtomicU64, old: u64, new: u64) {
+    if new != old {
+        sum.fetch_add(new.wrapping_sub(old), Ordering::SeqCst);
     }
 }
 

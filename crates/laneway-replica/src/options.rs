@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use laneway_raft::{ELECTION_MS_MAX, ELECTION_MS_MIN, FeatureLevel, HEARTBEAT_MS, PeerTransport};
 
+use crate::memory::{MemoryPlan, ProcessLimit};
+
 /// The default of [`NodeLimits::names_bytes_max`].
 pub const NAMES_BYTES_MAX: usize = 447 - 36;
 
@@ -47,6 +49,8 @@ pub struct NodeSettings {
     #[doc(hidden)]
     pub memory_bytes_max: u64,
     #[doc(hidden)]
+    pub process_limit: Option<ProcessLimit>,
+    #[doc(hidden)]
     pub pipeline_faults: Option<Arc<dyn crate::internal::PipelineFaults>>,
     /// The most log that this node keeps because the archive lacks it. `None` if there is no archive.
     #[doc(hidden)]
@@ -57,6 +61,13 @@ pub struct NodeSettings {
     /// How far `laneway dev` has moved the cluster's time of day. It never decreases.
     #[doc(hidden)]
     pub clock_offset_us: Arc<std::sync::atomic::AtomicU64>,
+}
+
+impl NodeSettings {
+    #[doc(hidden)]
+    pub fn memory_plan(&self) -> MemoryPlan {
+        MemoryPlan::new(self.process_limit, self.memory_bytes_max)
+    }
 }
 
 impl Default for NodeSettings {
@@ -77,6 +88,7 @@ impl Default for NodeSettings {
             attribute_prefix: "laneway.".to_owned(),
             trust_local_keys: false,
             memory_bytes_max: u64::MAX,
+            process_limit: None,
             pipeline_faults: None,
             archive_hold_bytes_max: None,
             defers_small_checkpoints: false,

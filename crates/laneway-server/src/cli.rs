@@ -187,12 +187,14 @@ pub fn run(cli: Cli) -> Result<()> {
             // It may have something to warn of.
             logging::install(LogFormat::Text)?;
             let sources = Sources::new(file, overrides);
-            let setup = Setup::from_sources(&sources)?;
+            let mut setup = Setup::from_sources(&sources)?;
             let file = sources.node_file();
             write!(io::stdout(), "{}: {}", file.display(), summary(&setup))?;
             writeln!(io::stdout(), "  authentication: {}", setup.authentication())?;
             writeln!(io::stdout(), "  TLS: {}", setup.tls)?;
-            ctl::printed(write!(io::stdout(), "\n{}", sources.describe()?))
+            crate::memory::fit_defaults(&mut setup);
+            let plan = crate::memory::describe(&setup.node.settings.memory_plan());
+            ctl::printed(write!(io::stdout(), "{plan}\n{}", sources.describe()?))
         }
         Command::Restore(args) => restore::restore(args),
         Command::Archive(command) => archive::run(command),

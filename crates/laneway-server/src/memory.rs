@@ -2,6 +2,7 @@
 
 use laneway_http::HttpConfig;
 use laneway_node::internal::{NodeConfig, runtime};
+use laneway_node::memory::{Class, MemoryPlan, ProcessLimit};
 use laneway_node::{Node, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, StorageOptions};
 use rustix::process::{Resource, getrlimit};
 
@@ -13,59 +14,77 @@ const ROW_BYTES: u64 = 64;
 /// Fewer dedup rows would fill up between two checkpoints.
 const DEDUP_ROWS_MIN: u64 = 200_000;
 
-/// The memory account's share of the process, in fifths. Caches take up to a quarter, and the program and the
-/// allocator the rest.
-const ACCOUNT_FIFTHS: u64 = 3;
-
-/// A small account does not make the program smaller, so its watermark is still this high.
-const WATERMARK_BYTES_MIN: u64 = 192 << 20;
-
-/// Room for the copies that large responses make and the freed pages that threads still hold. They depend on
-/// the size of messages, so they do not shrink with the node.
-const MARGIN_BYTES: u64 = 48 << 20;
-
 /// Starts to measure the process and to return its free memory.
-pub(crate) fn watch(node: &Node, http: &HttpConfig) {
-    let watermark = watermark(node.memory().total_bytes(), planned_bytes(http));
+pub(crate) fn watch(node: &Node) {
+    let watermark = node.memory().plan().watermark;
     tokio::spawn(runtime::sample_memory(node.memory().clone(), watermark));
     tokio::spawn(runtime::release_memory_after_loads());
 }
 
-/// Two thirds of the node's size, and never less than the account's total.
-fn watermark(total: u64, available: Option<u64>) -> u64 {
-    let wanted = total.saturating_add(total / 9).max(WATERMARK_BYTES_MIN);
-    available.map_or(wanted, |available| wanted.min(available / 3 * 2).max(total))
-}
-
-/// The process's limit less the margin. A margin lowers what a node stores, so it takes `process_bytes_max`.
-fn planned_bytes(http: &HttpConfig) -> Option<u64> {
-    let margin = if http.is_size_configured { MARGIN_BYTES } else { 0 };
-    http.process_bytes_max.map(|limit| limit - margin.min(limit / 4))
+/// The plan as `check-config` prints it.
+pub(crate) fn describe(plan: &MemoryPlan) -> String {
+    if plan.total == u64::MAX {
+        return "  memory: no limit\n".to_owned();
+    }
+    let row =
+        |(name, bytes): (&str, u64)| format!("    {name:<24}{:>10.1} MiB\n", bytes as f64 / 1_048_576.0);
+    let margin = plan.limit.bytes - plan.limit.planned_bytes();
+    let sum: u64 = plan.parts().iter().map(|(_, bytes)| bytes).sum();
+    let mut text = "  memory plan:\n".to_owned();
+    text.extend(plan.parts().map(row));
+    text.extend([("margin", margin), ("sum", sum + margin)].map(row));
+    text += "  memory limits:\n";
+    let limits = [
+        (
+            "untracked allowance",
+            (plan.size + margin).saturating_sub(plan.total),
+        ),
+        ("watermark", plan.watermark),
+        ("connections", plan.connections),
+        ("each peer connection", plan.peer_window),
+    ];
+    text.extend(limits.map(row));
+    for class in Class::ALL {
+        for (name, bytes) in [("floor", plan.floor(class)), ("share", plan.share(class))] {
+            text.extend((bytes > 0).then(|| row((&format!("{name} of {class:?}"), bytes))));
+        }
+    }
+    text
 }
 
 pub(crate) fn fit_defaults(setup: &mut Setup) {
-    setup.http.process_bytes_max = available_bytes(setup.http.process_bytes_max);
-    let available = planned_bytes(&setup.http);
-    let Some(limit) = fit_account(&mut setup.node.settings, available) else {
-        return;
-    };
-    let (total, caches) = (
-        setup.node.settings.memory_bytes_max,
-        chosen_cache_bytes(&setup.node),
-    );
-    if available.is_some_and(|available| total <= available && caches > available - total) {
+    let settings = &mut setup.node.settings;
+    let configured = settings.process_limit.map(|limit| limit.bytes);
+    let is_configured = configured.is_some();
+    settings.process_limit = available_bytes(configured).map(|bytes| ProcessLimit { bytes, is_configured });
+    if settings.memory_bytes_max == NodeSettings::default().memory_bytes_max {
+        let Some(limit) = settings.process_limit else {
+            return;
+        };
+        settings.memory_bytes_max = limit.default_total();
+    }
+    let plan = settings.memory_plan();
+    let available = plan.limit.planned_bytes();
+    let caches = chosen_cache_bytes(&setup.node);
+    if plan.total > available {
         tracing::warn!(
-            memory_bytes_max = total,
+            memory_bytes_max = plan.total,
+            available,
+            "memory_bytes_max exceeds the memory that this process may use, so it protects nothing"
+        );
+    } else if caches > available - plan.total {
+        tracing::warn!(
+            memory_bytes_max = plan.total,
             caches,
             available,
             "memory_bytes_max and the configured caches together exceed the memory that this process may use"
         );
     }
-    fit_node(&mut setup.node, limit);
+    fit_node(&mut setup.node, plan.cache);
     // The largest request and the largest response must still fit.
     let http = &mut setup.http;
     let (body, pop) = (http.body_bytes_max as u64, setup.node.limits.pop_bytes_max);
-    let bytes = (limit / 8).max(body.max(pop).saturating_mul(2));
+    let bytes = plan.cap.max(body.max(pop).saturating_mul(2));
     shrink(
         &mut http.bodies_bytes_max,
         HttpConfig::default().bodies_bytes_max,
@@ -78,27 +97,9 @@ pub(crate) fn fit_defaults(setup: &mut Setup) {
     );
     if let Some(tyo) = &mut setup.tyo {
         let default = laneway_tyo::Options::default().buffers_bytes_max;
-        shrink(&mut tyo.options.buffers_bytes_max, default, limit / 8);
+        shrink(&mut tyo.options.buffers_bytes_max, default, plan.cap);
     }
-    tracing::debug!(limit, "sized caches from the memory limit");
-}
-
-/// Sets the account's total unless the operator has. Returns the size of the process that goes with it.
-fn fit_account(settings: &mut NodeSettings, available: Option<u64>) -> Option<u64> {
-    let total = settings.memory_bytes_max;
-    if total == NodeSettings::default().memory_bytes_max {
-        settings.memory_bytes_max = available? / 5 * ACCOUNT_FIFTHS;
-        return available;
-    }
-    if let Some(available) = available.filter(|available| *available < total) {
-        tracing::warn!(
-            memory_bytes_max = total,
-            available,
-            "memory_bytes_max exceeds the memory that this process may use, so it protects nothing"
-        );
-    }
-    let process = (total / ACCOUNT_FIFTHS).saturating_mul(5);
-    Some(available.map_or(process, |available| available.min(process)))
+    tracing::debug!(limit = plan.size, "sized caches from the memory limit");
 }
 
 /// The lowest of the setting, the machine's memory, the container's limit and the process's resource limits.
@@ -130,9 +131,9 @@ fn chosen_cache_bytes(node: &NodeConfig) -> u64 {
         .saturating_mul(node.partitions.into())
 }
 
-/// Gives each cache a sixteenth of `limit`, divided among the partitions.
-fn fit_node(node: &mut NodeConfig, limit: u64) {
-    let bytes = limit / 16 / u64::from(node.partitions.max(PARTITIONS_DEFAULT));
+/// Gives each cache `cache_bytes`, divided among the partitions.
+fn fit_node(node: &mut NodeConfig, cache_bytes: u64) {
+    let bytes = cache_bytes / u64::from(node.partitions.max(PARTITIONS_DEFAULT));
     let rows = bytes / ROW_BYTES;
     let (storage, default) = (&mut node.storage, StorageOptions::default());
     shrink(&mut storage.tail_cache_bytes, default.tail_cache_bytes, bytes);
@@ -197,53 +198,6 @@ mod tests {
     }
 
     #[test]
-    fn the_account_and_the_caches_follow_from_one_figure() {
-        let unset = NodeSettings::default().memory_bytes_max;
-        for (chosen, available, total, process) in [
-            (unset, Some(1000), 600, Some(1000)),
-            (unset, None, unset, None),
-            (300, Some(1000), 300, Some(500)),
-            (300, None, 300, Some(500)),
-            (900, Some(1000), 900, Some(1000)),
-        ] {
-            let mut settings = NodeSettings::default();
-            settings.memory_bytes_max = chosen;
-            assert_eq!(fit_account(&mut settings, available), process);
-            assert_eq!(settings.memory_bytes_max, total);
-        }
-    }
-
-    #[test]
-    fn only_a_configured_size_keeps_a_margin() {
-        for (limit, is_size_configured, expected) in [
-            (256, false, 256),
-            (256, true, 208),
-            (1024, true, 976),
-            (64, true, 48),
-        ] {
-            let http = HttpConfig {
-                process_bytes_max: Some(limit << 20),
-                is_size_configured,
-                ..HttpConfig::default()
-            };
-            assert_eq!(planned_bytes(&http), Some(expected << 20));
-        }
-    }
-
-    #[test]
-    fn the_watermark_suits_small_and_generous_totals() {
-        for (total, available, expected) in [
-            (540, 900, 600),
-            (540, 9000, 600),
-            (900, 1000, 900),
-            (4, 1000, 192),
-            (54, 90, 60),
-        ] {
-            assert_eq!(watermark(total << 20, Some(available << 20)), expected << 20);
-        }
-    }
-
-    #[test]
     fn defaults_shrink_and_chosen_values_stay() {
         let mut node = NodeConfig::new("data".into());
         node.storage.runs_in_memory_max = 5_000_000;
@@ -253,7 +207,7 @@ mod tests {
         );
         fit_node(&mut node, 1 << 40);
         assert_eq!(node.storage.tail_cache_bytes, 8 << 20);
-        fit_node(&mut node, 128 << 20);
+        fit_node(&mut node, 8 << 20);
         assert_eq!(node.storage.tail_cache_bytes, 2 << 20);
         assert_eq!(node.storage.runs_in_memory_max, 5_000_000);
     }

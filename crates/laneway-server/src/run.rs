@@ -167,7 +167,7 @@ async fn serve(
     // Before any client is served or webhook is called, because a standby may have been promoted meanwhile.
     let archiver = start_archiver(chain, &setup, &node).await;
     if owns_process {
-        crate::memory::watch(&node, &setup.http);
+        crate::memory::watch(&node);
     }
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);

@@ -8,9 +8,8 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use laneway_node::internal::Controls;
 use laneway_node::internal::consumer::Outcome;
-use laneway_node::memory::{MemoryCharge, MemoryKind};
+use laneway_node::memory::{Class, MemoryKind, Reservation, Size};
 use laneway_node::messages::{DeadLetterInfo, Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId};
-use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::dead_letter::Mark;
@@ -304,17 +303,14 @@ impl Topics {
     }
 
     /// Waits until the node may have these copies in flight, and charges them.
-    async fn room_for(&self, deliveries: &[Delivery<'_>]) -> (SemaphorePermit<'_>, MemoryCharge) {
+    async fn room_for(&self, deliveries: &[Delivery<'_>]) -> Reservation {
         let size = |delivery: &Delivery<'_>| FORMS_IN_FLIGHT * delivery.notification.copy_bytes();
-        let bytes: u64 = deliveries.iter().map(size).sum();
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let room = self
-            .0
-            .copies
-            .acquire_many(permits.min(self.0.copies_bytes_max))
-            .await;
-        let charge = self.0.node.memory().charge(MemoryKind::Deliveries, bytes);
-        (room.expect("the semaphore is never closed"), charge)
+        let mut size = Size::small(deliveries.iter().map(size).sum());
+        size.payload = size.payload.min(self.0.copies.bytes_max);
+        let memory = self.0.node.memory();
+        let mut room = memory.reservation(Class::Work, MemoryKind::Deliveries, Some(&self.0.copies));
+        let _ = room.reserve(size, Duration::MAX).await;
+        room
     }
 }
 

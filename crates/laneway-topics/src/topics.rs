@@ -4,13 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use laneway_node::budget::ResponseBudget;
-use laneway_node::memory::MemoryKind;
+use laneway_node::memory::{Cap, MemoryKind};
 use laneway_node::messages::{Messages, Page, PageRequest, ResourceId};
 use laneway_node::registry::{Registry, Write, WriteError};
 use laneway_node::{FeatureLevel, Node, RequestError};
 use laneway_webhook::internal::Outbound;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::directory::{Directory, Row, Stored, TABLE, topic_key};
@@ -27,9 +26,6 @@ const TOPICS_PER_PROJECT_MAX: usize = 20_000;
 
 /// One topic or subscription as it is stored, with its tags, filter and metadata.
 const ROW_BYTES_MAX: usize = 64 * 1024;
-
-/// Copies that a node is sending to queues at one time, unless an eighth of its memory is less.
-const COPIES_BYTES_MAX: u32 = 64 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -59,9 +55,8 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     pub(crate) failures: Failures,
     pub(crate) signer: Signer,
-    /// One permit for each byte of `copies_bytes_max`.
-    pub(crate) copies: Semaphore,
-    pub(crate) copies_bytes_max: u32,
+    /// The copies that this node is sending to queues.
+    pub(crate) copies: Arc<Cap>,
 }
 
 impl fmt::Debug for Topics {
@@ -73,10 +68,9 @@ impl fmt::Debug for Topics {
 impl Topics {
     /// Nothing is delivered from this node until a [`crate::internal::Dispatcher`] runs.
     pub fn new(node: Node, options: Options) -> Self {
-        let share = u32::try_from(node.memory().total_bytes() / 8).unwrap_or(u32::MAX);
-        let copies_bytes_max = share.clamp(1, COPIES_BYTES_MAX);
         let topics = Self(Arc::new(Shared {
             registry: node.registry(),
+            copies: Cap::new(node.memory().plan().topic_copies),
             directory: Mutex::new(Directory::new(&node)),
             node,
             options,
@@ -84,8 +78,6 @@ impl Topics {
             counters: Counters::default(),
             failures: Failures::default(),
             signer: Signer::new(),
-            copies: Semaphore::new(copies_bytes_max as usize),
-            copies_bytes_max,
         }));
         let owners = Arc::new(Owners(Arc::downgrade(&topics.0)));
         topics.0.node.inspector().set_topic_backlogs(owners);

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use laneway_node::Node;
+use laneway_node::budget::ResponseBudget;
+use laneway_node::memory::MemoryKind;
 use laneway_tls::Acceptor;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -54,6 +56,8 @@ pub(crate) struct Broker {
     /// The settings in force.
     pub(crate) auth: Mutex<Arc<AuthSettings>>,
     pub(crate) budget: Arc<Budget>,
+    /// Pays for receives. Only the memory account limits it.
+    pub(crate) reads: ResponseBudget,
     pub(crate) shares: Shares,
     pub(crate) health: Mutex<Health>,
     pub(crate) store: Store,
@@ -79,6 +83,7 @@ impl Broker {
             auth: Mutex::new(Arc::new(options.auth.clone())),
             shares: Shares::new(&budget),
             budget,
+            reads: ResponseBudget::new(u64::MAX).charged_to(node.memory(), MemoryKind::Deliveries),
             health: Mutex::default(),
             store: Store::new(&node),
             outboxes: Mutex::default(),

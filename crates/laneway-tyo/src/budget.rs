@@ -9,22 +9,20 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use laneway_node::budget::REQUEST_COPIES;
-use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
-use parking_lot::{Mutex, MutexGuard};
+use laneway_node::memory::{Class, MemoryAccount, MemoryKind, Reservation, Size};
+use parking_lot::Mutex;
 
 use crate::broker::lock;
 
 /// Room for the largest frame, and for the largest transfer.
 pub const BUFFERS_BYTES_MIN: usize = 64 << 20;
 pub(crate) const FRAME_BYTES_MAX: usize = 50 << 20;
-const LARGE_FRAME_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
     capacity: usize,
     /// Locked before the parent's.
     used: Mutex<usize>,
-    admission: Mutex<()>,
     parent: Parent,
 }
 
@@ -32,18 +30,19 @@ pub(crate) struct Budget {
 enum Parent {
     Budget(Arc<Budget>),
     /// The node's budget is part of its memory account.
-    Memory(MemoryAccount, Mutex<MemoryCharge>),
+    Memory(Mutex<Reservation>),
 }
 
 impl Parent {
     fn replace(&self, old: usize, new: usize, limit: fn(usize) -> usize) -> bool {
-        let (memory, charge) = match self {
+        let mut held = match self {
             Self::Budget(budget) => return budget.replace(old, new, limit),
-            Self::Memory(memory, charge) => (memory, charge),
+            Self::Memory(held) => lock(held),
         };
-        let fits = new <= old || new - old <= limit(free_bytes(memory));
+        let free = || usize::try_from(held.room() / REQUEST_COPIES).unwrap_or(usize::MAX);
+        let fits = new <= old || new - old <= limit(free());
         if fits {
-            lock(charge).resize(new as u64 * REQUEST_COPIES);
+            held.resize(Size::small(new as u64 * REQUEST_COPIES));
         }
         fits
     }
@@ -51,29 +50,21 @@ impl Parent {
     fn allows_read_ahead(&self) -> bool {
         match self {
             Self::Budget(budget) => budget.allows_read_ahead(),
-            Self::Memory(memory, charge) => lock(charge).bytes() < memory.free_bytes(MemoryKind::Requests),
+            Self::Memory(held) => {
+                let held = lock(held);
+                held.size().bytes < held.room()
+            }
         }
     }
 }
 
-/// How many more bytes may arrive.
-fn free_bytes(memory: &MemoryAccount) -> usize {
-    usize::try_from(memory.free_bytes(MemoryKind::Requests) / REQUEST_COPIES).unwrap_or(usize::MAX)
-}
-
-/// Whether a large message beside `used` bytes leaves half of the memory in flight free, or is nearly alone.
-pub(crate) fn leaves_half_free(memory: &MemoryAccount, used: u64, bytes: usize) -> bool {
-    let room = memory.in_flight_bytes_max();
-    used <= room / 8 || used + bytes as u64 * REQUEST_COPIES <= room / 2
-}
-
 impl Budget {
     pub(crate) fn new(capacity: usize, memory: &MemoryAccount) -> Arc<Self> {
+        let held = memory.reservation(Class::Body, MemoryKind::Requests, None);
         Arc::new(Self {
             capacity: capacity.max(BUFFERS_BYTES_MIN),
             used: Mutex::new(0),
-            admission: Mutex::new(()),
-            parent: Parent::Memory(memory.clone(), Mutex::new(memory.charge(MemoryKind::Requests, 0))),
+            parent: Parent::Memory(Mutex::new(held)),
         })
     }
 
@@ -81,7 +72,6 @@ impl Budget {
         Arc::new(Self {
             capacity: capacity.max(FRAME_BYTES_MAX),
             used: Mutex::new(0),
-            admission: Mutex::new(()),
             parent: Parent::Budget(Arc::clone(self)),
         })
     }
@@ -92,18 +82,6 @@ impl Budget {
 
     pub(crate) fn allows_read_ahead(&self) -> bool {
         self.used() < self.capacity / 2 && self.parent.allows_read_ahead()
-    }
-
-    /// Hold the guard until the frame is charged, or two sockets could be admitted to the same room.
-    pub(crate) fn admit_frame(&self, bytes: usize) -> Option<MutexGuard<'_, ()>> {
-        match &self.parent {
-            Parent::Budget(budget) => budget.admit_frame(bytes),
-            Parent::Memory(memory, charge) => {
-                let guard = lock(&self.admission);
-                let fits = bytes < LARGE_FRAME_BYTES || leaves_half_free(memory, lock(charge).bytes(), bytes);
-                fits.then_some(guard)
-            }
-        }
     }
 
     /// Never fails, because the memory is already in use.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
 use laneway_node::budget::ConnectionCharge;
-use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
+use laneway_node::memory::{Class, MemoryAccount, MemoryKind, Reservation, Size};
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ pub(crate) struct Flow {
     /// The reading task of each of its connections.
     readers: Mutex<Vec<Weak<AtomicWaker>>>,
     memory: MemoryAccount,
-    unsent_charge: Mutex<MemoryCharge>,
+    unsent_charge: Mutex<Reservation>,
     /// With the number of names and subscriptions that it covers.
     session: Mutex<(ConnectionCharge, usize)>,
 }
@@ -77,7 +77,7 @@ impl Flow {
             budget: Mutex::new(budget),
             readers: Mutex::default(),
             memory: memory.clone(),
-            unsent_charge: Mutex::new(memory.charge(MemoryKind::Deliveries, 0)),
+            unsent_charge: Mutex::new(memory.reservation(Class::Read, MemoryKind::Deliveries, None)),
             session: Mutex::new((
                 ConnectionCharge::new(memory, SESSION_BYTES),
                 SESSION_REGISTRATIONS,
@@ -117,7 +117,7 @@ impl Flow {
 
     fn charge_unsent(&self) {
         let mut charge = lock(&self.unsent_charge);
-        charge.resize(self.unsent() as u64);
+        charge.resize(Size::small(self.unsent() as u64));
     }
 
     /// Whether the node's memory lets `bytes` more wait for this socket. A little always may.

@@ -7,7 +7,6 @@
 //! message that crashes its consumer stops, and its neighbours do not.
 
 mod isolation;
-mod large;
 mod settle;
 
 use std::collections::{HashMap, HashSet};
@@ -17,9 +16,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
-use laneway_node::budget::ResponseBudget;
+use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::internal::Buffer;
-use laneway_node::memory::{MemoryCharge, MemoryKind};
+use laneway_node::memory::{Class, MemoryKind, Reservation, Size};
 use laneway_node::messages::{
     BATCH_MESSAGES_MAX, MessageState, PageRequest, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage,
     SettleAction,
@@ -38,7 +37,6 @@ use crate::fields::to_json;
 use crate::store::{FAILOVER_WAIT, RETRY_PAUSE, Record, decode};
 use crate::subscription::Subscription;
 pub(crate) use isolation::Isolation;
-use large::LargeMessages;
 
 const IN_FLIGHT_MAX: usize = 10_000;
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
@@ -97,7 +95,7 @@ struct Pending {
     phase: Phase,
     due: Instant,
     callback: Option<AckSender>,
-    _charge: MemoryCharge,
+    _charge: Reservation,
 }
 
 struct Delivery {
@@ -107,7 +105,8 @@ struct Delivery {
     queue: Arc<Queue>,
     commands: Commands,
     pending: HashMap<String, Pending>,
-    large: LargeMessages,
+    /// The size of a large message that was released for lack of memory. The next receive waits for that.
+    released: Option<Size>,
     /// The subscription's id.
     id: u128,
     /// Whether messages are sent one at a time.
@@ -136,7 +135,7 @@ pub(crate) fn spawn(
         queue,
         commands: commands.clone(),
         pending: HashMap::new(),
-        large: LargeMessages::default(),
+        released: None,
     };
     (commands, tokio::spawn(delivery.run(inbox)))
 }
@@ -166,12 +165,7 @@ impl Delivery {
             {
                 reclaim = None;
             }
-            if receiving.is_none()
-                && reclaim.is_none()
-                && self.has_room()
-                && self.has_turn()
-                && self.large.may_receive(self.broker.node.memory())
-            {
+            if receiving.is_none() && reclaim.is_none() && self.has_room() && self.has_turn() {
                 receiving = Some(self.receive());
             }
             let idle = Instant::now()
@@ -189,7 +183,7 @@ impl Delivery {
                 Some(command) = inbox.recv() => running &= self.handle(command),
                 Some(received) = OptionFuture::from(receiving.as_mut()) => {
                     receiving = None;
-                    if let Err(error) = received.and_then(|batch| self.send(batch)) {
+                    if let Err(error) = received.and_then(|(batch, room)| self.send(batch, room)) {
                         reclaim = Some(SettleAction::Release);
                         self.pause_after(&error).await;
                     }
@@ -319,25 +313,34 @@ impl Delivery {
         is_last && attempt > 1 && !self.timed_out.contains(id)
     }
 
-    fn receive(&self) -> BoxFuture<'static, Result<Vec<ReceivedMessage>>> {
+    fn reservation(&self) -> Reservation {
+        let memory = self.broker.node.memory();
+        memory.reservation(Class::Read, MemoryKind::Deliveries, None)
+    }
+
+    fn receive(&self) -> BoxFuture<'static, Result<(Vec<ReceivedMessage>, Reservation)>> {
+        let released = self.released;
+        let is_long_poll = !self.is_isolating && released.is_none();
         let held = self.subscription.ack.map_or(Duration::ZERO, |policy| {
             policy.timeout + policy.delay_after(policy.attempts_max)
         });
         let request = ReceiveRequest {
             messages_max: if self.is_isolating { 1 } else { BATCH_MESSAGES_MAX },
-            wait_seconds: Some(if self.is_isolating { 0 } else { 20 }),
+            wait_seconds: Some(if is_long_poll { 20 } else { 0 }),
             visibility_seconds: (held + LEASE_MARGIN).as_secs().try_into().ok(),
             bytes_max: Some(BATCH_BYTES as u64),
         };
         let (messages, queue) = (self.broker.store.messages.clone(), QueueRef::from(&*self.queue));
-        // Only the memory account limits this.
-        let budget =
-            ResponseBudget::new(u64::MAX).charged_to(self.broker.node.memory(), MemoryKind::Deliveries);
+        let budget = self.broker.reads.clone();
+        let mut room = self.reservation();
         async move {
-            Ok(budget
-                .scope(Box::pin(messages.receive(&queue, request, None)))
-                .await
-                .0?)
+            let receive = Box::pin(messages.receive(&queue, request, None));
+            let Some(size) = released else {
+                return Ok((budget.scope(receive).await.0?, room));
+            };
+            // Silent subscribers can keep the memory for long, so this leaves the line to others in between.
+            while !room.reserve(size, RETRY_PAUSE).await {}
+            Ok((receive.await?, room))
         }
         .boxed()
     }
@@ -374,10 +377,12 @@ impl Delivery {
         }
     }
 
-    fn send(&mut self, batch: Vec<ReceivedMessage>) -> Result<()> {
+    fn send(&mut self, batch: Vec<ReceivedMessage>, mut room: Reservation) -> Result<()> {
         let (events, was_isolating) = (self.subscription.delivery_events(), self.is_isolating);
         let bytes = batch.iter().map(|it| it.message.body.len()).max().unwrap_or(0);
-        let room = self.large.admit(self.broker.node.memory(), bytes);
+        let size = Size::large(bytes as u64 * REQUEST_COPIES);
+        let has_room = bytes <= BATCH_BYTES || size.bytes <= room.size().bytes || room.try_reserve(size);
+        self.released = (!has_room).then_some(size);
         if batch.is_empty() {
             self.timed_out.clear();
             self.end_isolation();
@@ -386,7 +391,7 @@ impl Delivery {
         let mut may_send = {
             let mut isolation = lock(&self.client.isolation);
             isolation.set_busy(self.id, true);
-            isolation.allows(self.id) && room.is_some()
+            isolation.allows(self.id) && has_room
         };
         for ReceivedMessage { message, receipt, .. } in batch {
             let (mut record, attempt) = (decode::<Record>(&message.body)?, message.receive_count);
@@ -404,11 +409,8 @@ impl Delivery {
                 (Phase::Withheld, Duration::ZERO)
             };
             let bytes = size_of::<Pending>() + record.envelope.get().len();
-            let charge = self
-                .broker
-                .node
-                .memory()
-                .charge(MemoryKind::Deliveries, bytes as u64);
+            let mut charge = self.reservation();
+            charge.resize(Size::small(bytes as u64));
             self.pending.insert(
                 record.id.clone(),
                 Pending {

@@ -157,7 +157,7 @@ impl Session {
             if event.bytes() > produce::BATCH_BYTES && event.bytes() as u64 > memory.in_flight_bytes_max() / 8
             {
                 // The copies of such a message take most of a small node's spare memory.
-                _spare = Box::pin(memory.lock_spare_memory()).await;
+                _spare = Some(Box::pin(memory.reserve_headroom()).await);
                 Box::pin(release_memory()).await;
             }
             let result = if self.broker.node.dev().is_some_and(|link| link.has_faults()) {

@@ -1,7 +1,6 @@
 //! Receiving request bodies: bounded each, bounded together, and not for ever.
 
-mod line;
-mod room;
+mod refusal;
 mod work;
 
 use std::io::Read;
@@ -15,21 +14,22 @@ use flate2::bufread::MultiGzDecoder;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
+use laneway_node::internal::runtime::anonymous_bytes;
 use laneway_node::internal::{Buffer, offload_rest, requeue};
-use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
-use tokio::sync::{OwnedMutexGuard, Semaphore};
+use laneway_node::memory::{Cap, Class, MemoryAccount, MemoryKind, Reservation, Size};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::line::{Turn, try_grow};
-use self::room::Room;
 use crate::config::HttpConfig;
 use crate::error::ApiError;
 use crate::gateway::peak;
 use crate::json;
 
 /// Unit of the bound on all bodies together.
-const UNIT_BYTES: usize = 1024;
+const UNIT_BYTES: u64 = 1024;
+
+/// Shorter than the timeouts of common clients, so that they get a response which is safe to retry.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A larger body waits for its turn.
 const SMALL_BYTES_MAX: usize = 1024 * 1024;
@@ -49,10 +49,8 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are decompressed before the limits are checked and other tasks may run.
 const GZIP_STEP_BYTES: u64 = 256 * 1024;
 
-/// When the memory is full, essential bodies of up to this size are paid from a reserve, which is a fraction
-/// of the total.
+/// When the memory is full, essential bodies of up to this size use the class `Settle`.
 const ESSENTIAL_BYTES_MAX: usize = 256 * 1024;
-const RESERVE_SHARE: u64 = 32;
 
 /// The action of an SQS or SNS request may be in its body. Those that delete messages are within this size.
 const AWS_ESSENTIAL_BYTES_MAX: usize = 8 * 1024;
@@ -62,11 +60,10 @@ const AWS_ESSENTIAL_BYTES_MAX: usize = 8 * 1024;
 pub(crate) struct BodyReader {
     body_bytes_max: usize,
     read_timeout: Duration,
-    units: Arc<Semaphore>,
-    units_max: usize,
-    room: Room,
-    reserve: Arc<Semaphore>,
-    reserve_max: usize,
+    memory: MemoryAccount,
+    cap: Arc<Cap>,
+    /// Measures the process.
+    measure: fn() -> u64,
 }
 
 /// A received body; counts against the bound on all bodies until it is dropped.
@@ -77,44 +74,45 @@ pub(crate) struct Received {
     /// Bytes of it, and of what it takes beyond them.
     length: usize,
     held: Held,
+    work: Reservation,
+    headroom: Option<Box<Reservation>>,
+    /// The process had room for this peak before the body was parsed again.
+    measured_peak: u64,
 }
 
 /// What one body has taken.
 #[derive(Debug)]
 struct Held {
-    units: Turn,
-    reserve: Turn,
-    memory: MemoryCharge,
-    turn: Turn,
-    work: Turn,
-    /// The process had room for this peak before the body was parsed again.
-    measured_peak: u64,
-    spare: Option<OwnedMutexGuard<()>>,
-    /// Up to this size, the body may use the reserve.
+    memory: Reservation,
+    /// Up to this size, the body may use the class `Settle`.
     essential_bytes: usize,
+}
+
+impl Held {
+    /// A body of unknown size may have claimed the room of the largest.
+    fn shrink_claim(&mut self) {
+        let size = self.memory.size();
+        if size.claim > size.bytes {
+            self.memory.resize(size.claiming(size.bytes));
+        }
+    }
 }
 
 impl BodyReader {
     pub(crate) fn new(config: &HttpConfig, memory: &MemoryAccount) -> Self {
-        let reserve_bytes = usize::try_from(memory.total_bytes() / RESERVE_SHARE).unwrap_or(usize::MAX);
-        let reserve_max = (reserve_bytes / UNIT_BYTES).min(Semaphore::MAX_PERMITS);
-        let units_max = (config.bodies_bytes_max / UNIT_BYTES).clamp(1, Semaphore::MAX_PERMITS);
         Self {
             body_bytes_max: config.body_bytes_max,
             read_timeout: config.body_read_timeout,
-            units: Arc::new(Semaphore::new(units_max)),
-            units_max,
-            room: Room::new(config, memory),
-            reserve: Arc::new(Semaphore::new(reserve_max)),
-            reserve_max,
+            memory: memory.clone(),
+            cap: Cap::new((config.bodies_bytes_max as u64 / UNIT_BYTES).max(1) * UNIT_BYTES),
+            measure: anonymous_bytes,
         }
     }
 
     /// Bytes that are held now, in steps of [`UNIT_BYTES`].
     pub(crate) fn held_bytes(&self) -> u64 {
-        let units = self.units_max.saturating_sub(self.units.available_permits());
-        let units = units + (self.reserve_max - self.reserve.available_permits());
-        u64::try_from(units.saturating_mul(UNIT_BYTES)).unwrap_or(u64::MAX)
+        let settling = self.memory.reserved_bytes(Class::Settle) / REQUEST_COPIES;
+        self.cap.used_bytes() + settling.next_multiple_of(UNIT_BYTES)
     }
 
     /// Receives a whole body.
@@ -134,8 +132,8 @@ impl BodyReader {
         }
         received.bytes = json::or_empty_object(received.bytes);
         let parsing = peak::parsing(received.length, 0);
-        if self.room.is_tight(&received, parsing) {
-            Box::pin(self.room.wait_for_peak(&mut received, parsing)).await?;
+        if self.is_tight(&received, parsing) {
+            Box::pin(self.wait_for_peak(&mut received, parsing.into())).await?;
         }
         Ok(received)
     }
@@ -155,20 +153,13 @@ impl BodyReader {
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
         let mut held = Held {
-            units: None,
-            reserve: None,
-            memory: self.room.memory.charge(MemoryKind::Requests, 0),
-            turn: None,
-            work: None,
-            measured_peak: 0,
-            spare: None,
+            memory: self.reservation(Class::Body),
             essential_bytes,
         };
         let announced = announced.unwrap_or(0);
         let mut admitted = self.check_size(announced);
         if admitted.is_ok() && announced > SMALL_BYTES_MAX {
-            let bytes = announced as u64;
-            admitted = Box::pin(self.room.wait_for_turn(&mut held, bytes, bytes)).await;
+            admitted = Box::pin(self.wait_for_turn(&mut held, announced, announced)).await;
         }
         if let Err(error) = admitted {
             drop(held);
@@ -187,7 +178,7 @@ impl BodyReader {
         if bytes > self.body_bytes_max {
             return Err(ApiError::payload_too_large(self.body_bytes_max));
         }
-        self.room.check_fits(bytes)
+        self.check_fits(bytes)
     }
 
     /// Replaces a gzip body by its content, to which the limits apply.
@@ -200,8 +191,7 @@ impl BodyReader {
             .map_or(0, |size| u32::from_le_bytes(*size));
         let mut capacity = 0;
         if declared as usize > SMALL_BYTES_MAX && self.check_size(declared as usize).is_ok() {
-            self.room
-                .extend_turn(&mut received.held, compressed.len() as u64, declared.into())
+            self.extend_turn(&mut received.held, compressed.len(), declared as usize)
                 .await?;
             capacity = declared as usize;
         }
@@ -211,15 +201,13 @@ impl BodyReader {
             let length = decoded.as_ref().len();
             self.check_size(length)?;
             if length > SMALL_BYTES_MAX {
-                self.room
-                    .extend_turn(&mut received.held, length as u64, length as u64)
-                    .await?;
+                self.extend_turn(&mut received.held, length, length).await?;
             }
             self.reserve(&mut received.held, length, 0)?;
             tokio::task::yield_now().await;
         }
         received.length = decoded.as_ref().len();
-        line::shrink(&mut received.held.turn, self.room.cost(received.length as u64));
+        received.held.shrink_claim();
         received.bytes = decoded.into();
         offload_rest(received.length).await;
         Ok(())
@@ -227,7 +215,7 @@ impl BodyReader {
 
     async fn collect(&self, announced: usize, body: &mut Body, mut held: Held) -> Result<Received, ApiError> {
         let mut capacity = announced;
-        let mut turn_ends = held.turn.as_ref().map(|_| Instant::now() + TURN_MAX);
+        let mut turn_ends = (announced > SMALL_BYTES_MAX).then(|| Instant::now() + TURN_MAX);
         let mut is_slow = false;
         let mut first = Bytes::new();
         let mut all = Buffer::with_capacity(0);
@@ -240,13 +228,12 @@ impl BodyReader {
             let Ok(next) = next else {
                 is_slow = true;
                 turn_ends = None;
-                held.turn = None;
                 capacity = SMALL_BYTES_MAX;
                 // Shrinking copies the body, which is worth it only while most of the buffer is unused.
                 if all.room() > length {
                     all.set_capacity(0);
                 }
-                held.memory.resize(self.room.cost(length as u64));
+                held.memory.resize(self.size(length, 0));
                 continue;
             };
             let frame = match next {
@@ -264,7 +251,7 @@ impl BodyReader {
             self.check_size(length)?;
             if length > announced.max(SMALL_BYTES_MAX)
                 && !is_slow
-                && Box::pin(self.room.extend_turn(&mut held, length as u64, length as u64)).await?
+                && Box::pin(self.extend_turn(&mut held, length, length)).await?
             {
                 turn_ends = Some(Instant::now() + TURN_MAX);
             }
@@ -284,10 +271,17 @@ impl BodyReader {
         } else {
             all.into()
         };
-        line::shrink(&mut held.turn, self.room.cost(length as u64));
+        held.shrink_claim();
         // Parsing a large body would delay Raft heartbeats.
         offload_rest(length).await;
-        Ok(Received { bytes, length, held })
+        Ok(Received {
+            bytes,
+            length,
+            held,
+            work: self.reservation(Class::Work),
+            headroom: None,
+            measured_peak: 0,
+        })
     }
 
     /// Most bodies arrive with their head, and need no timer. hyper passes one on only after it was asked
@@ -314,7 +308,7 @@ impl BodyReader {
         packed: &[u8],
         bytes: u32,
     ) -> Result<Bytes, ApiError> {
-        self.room.check_fits(bytes as usize)?;
+        self.check_fits(bytes as usize)?;
         self.charge(received, u64::from(bytes))?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let mut unpacked = Buffer::zeroed(bytes);
@@ -336,7 +330,7 @@ impl BodyReader {
     pub(crate) fn charge(&self, received: &mut Received, bytes: u64) -> Result<(), ApiError> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         received.length = received.length.saturating_add(bytes);
-        let bound = self.units_max.saturating_mul(UNIT_BYTES);
+        let bound = usize::try_from(self.cap.bytes_max).unwrap_or(usize::MAX);
         if received.length.saturating_sub(received.bytes.len()) > self.body_bytes_max
             || received.length > bound
         {
@@ -345,30 +339,72 @@ impl BodyReader {
         self.reserve(&mut received.held, received.length, 0)
     }
 
-    /// Grows the reservation to a body of `bytes`, in a buffer of at least `capacity`.
-    fn reserve(&self, held: &mut Held, bytes: usize, capacity: usize) -> Result<(), ApiError> {
-        let size = bytes.max(capacity);
-        let charged = match held.turn {
-            Some(_) => self.room.try_grow(&mut held.memory, size as u64),
-            None => self.room.try_admit(&mut held.memory, size as u64),
-        };
-        let reserved = charged.and_then(|()| {
-            try_grow(&self.units, &mut held.units, bytes as u64).then_some(()).ok_or_else(|| {
-                let bound = self.units_max.saturating_mul(UNIT_BYTES);
-                ApiError::overloaded(format!(
-                    "request bodies in progress would exceed {bound} bytes together (http.bodies_bytes_max); retry after a moment, or send smaller batches"
-                ))
-            })
-        });
-        if reserved.is_err()
-            && size <= held.essential_bytes
-            && try_grow(&self.reserve, &mut held.reserve, size as u64)
-        {
-            held.units = None;
-            held.memory.resize(size as u64 * REQUEST_COPIES);
+    fn reservation(&self, class: Class) -> Reservation {
+        let cap = (class == Class::Body).then_some(&self.cap);
+        self.memory.reservation(class, MemoryKind::Requests, cap)
+    }
+
+    /// The size of a body of `length` in a buffer of at least `capacity`. The largest must still fit on a small
+    /// or full node, beside the connections of those that wait.
+    fn size(&self, length: usize, capacity: usize) -> Size {
+        let buffer = length.max(capacity) as u64;
+        let most = self
+            .memory
+            .plan()
+            .body
+            .min(self.memory.in_flight_bytes_max() / 4 * 3);
+        Size {
+            bytes: buffer.saturating_mul(REQUEST_COPIES).min(most).max(buffer),
+            payload: (length as u64).div_ceil(UNIT_BYTES).saturating_mul(UNIT_BYTES),
+            claim: 0,
+        }
+    }
+
+    /// Grows the reservation without waiting.
+    fn reserve(&self, held: &mut Held, length: usize, capacity: usize) -> Result<(), ApiError> {
+        let size = self.size(length, capacity);
+        let is_essential = length.max(capacity) <= held.essential_bytes;
+        let may_use = |class| class == Class::Body || is_essential;
+        if may_use(held.memory.class()) && held.memory.try_reserve(size) {
             return Ok(());
         }
-        reserved
+        let mut other = self.reservation(match held.memory.class() {
+            Class::Body => Class::Settle,
+            _ => Class::Body,
+        });
+        if !(may_use(other.class()) && other.try_reserve(size)) {
+            return Err(self.no_room(&held.memory, size));
+        }
+        held.memory = other;
+        Ok(())
+    }
+
+    /// Extends the turn of a body of unknown size to `length`. If it must wait, it does so only once, for the
+    /// room of the largest body. Returns whether a new turn has begun.
+    async fn extend_turn(&self, held: &mut Held, arrived: usize, length: usize) -> Result<bool, ApiError> {
+        let size = self.size(length, 0);
+        let is_new = held.memory.size().claim == 0;
+        if held.memory.class() == Class::Settle {
+            held.memory = self.reservation(Class::Body);
+        }
+        if held.memory.try_reserve(size.claiming(size.bytes)) {
+            return Ok(is_new);
+        }
+        // It is not copied while it waits.
+        held.memory.resize(Size::small(arrived as u64));
+        self.wait_for_turn(held, length, self.body_bytes_max).await?;
+        Ok(true)
+    }
+
+    /// Large bodies take turns, because those that grew side by side could all fail halfway.
+    async fn wait_for_turn(&self, held: &mut Held, length: usize, length_max: usize) -> Result<(), ApiError> {
+        let size = self.size(length, 0).claiming(self.size(length_max, 0).bytes);
+        // One that cannot fit would only hold up the line.
+        let can_fit = size.bytes < self.memory.in_flight_bytes_max() && size.payload <= self.cap.bytes_max;
+        if can_fit && held.memory.reserve(size, WAIT_MAX).await {
+            return Ok(());
+        }
+        Err(self.no_room(&held.memory, size))
     }
 }
 
@@ -417,6 +453,8 @@ async fn drain(mut body: Body) {
 
 #[cfg(test)]
 mod tests {
+    use laneway_node::memory::{MemoryPlan, ProcessLimit};
+
     use super::*;
 
     const LARGE: usize = 2 << 20;
@@ -517,15 +555,15 @@ mod tests {
         let (reader, headers) = (reader(1 << 20, 1 << 20), HeaderMap::new());
         let read = |is_essential| reader.read(&headers, frames(vec![&[b'1'; 16_000]]), is_essential);
         let held = read(false).await.unwrap();
-        assert_eq!(reader.room.memory.used_bytes(MemoryKind::Requests), 48_000);
+        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 48_000);
         drop(held);
-        let _responses = reader.room.memory.charge(MemoryKind::Responses, 1 << 20);
+        let _responses = reader.memory.charge(MemoryKind::Responses, 1 << 20);
         let refusal = read(false).await.unwrap_err().failure().message;
         assert!(refusal.contains("memory_bytes_max"), "{refusal}");
         let acks = [read(true).await.unwrap(), read(true).await.unwrap()];
         assert_eq!(read(true).await.unwrap_err().parts().0, 429);
         drop(acks);
-        assert_eq!(reader.room.memory.used_bytes(MemoryKind::Requests), 0);
+        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 0);
     }
 
     /// Only one body of [`LARGE`] bytes has its turn at a time.
@@ -540,7 +578,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_bodies_wait_their_turn_however_much_memory_is_measured() {
         let (reader, headers) = small_node();
-        reader.room.memory.record_sample(1 << 40, 20 << 20);
+        reader.memory.record_sample(1 << 40, 20 << 20);
         let read = || reader.read(&headers, vec![b'1'; LARGE].into(), false);
         let first = read().await.unwrap();
         assert_eq!(read().await.unwrap_err().parts().0, 429);
@@ -604,11 +642,12 @@ mod tests {
 
     #[tokio::test]
     async fn body_that_cannot_fit_alone_is_told_what_it_needs() {
-        let config = HttpConfig {
-            process_bytes_max: Some(5 << 20),
-            ..HttpConfig::default()
+        let limit = ProcessLimit {
+            bytes: 5 << 20,
+            is_configured: false,
         };
-        let reader = BodyReader::new(&config, &MemoryAccount::new(3 << 20));
+        let memory = MemoryAccount::with_plan(MemoryPlan::new(Some(limit), 3 << 20));
+        let reader = BodyReader::new(&HttpConfig::default(), &memory);
         let error = reader
             .read(&HeaderMap::new(), vec![b'1'; LARGE].into(), false)
             .await

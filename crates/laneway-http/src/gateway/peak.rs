@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 
+use laneway_node::memory::Peak;
 use laneway_node::{AckItem, Node, PushItem};
 
 use super::Gateway;
@@ -48,30 +49,25 @@ pub(crate) fn edit(body_bytes: usize) -> u64 {
 }
 
 /// The body of a push is freed before its log entry is built.
-pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem], is_size_configured: bool) -> u64 {
+pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem]) -> Peak {
     let content = content_bytes(items);
     let largest = items.iter().map(|item| item.payload.len()).max().unwrap_or(0);
     let lanes = count_lanes(items);
-    let mut overhead = beside_content(node, items, lanes) + calls(lanes);
-    if !is_size_configured {
-        // A lone push to 190,000 lanes fits in 256 MiB, and a safety margin must not refuse it.
-        overhead -= lanes as u64 * (LANE_BYTES / 5 * 4);
-    }
-    content.max(body_bytes as u64) + content + largest as u64 + overhead
+    let overhead = beside_content(node, items, lanes) + calls(lanes);
+    let highest = content.max(body_bytes as u64) + content + largest as u64 + overhead;
+    // A lone push to 190,000 lanes fits in 256 MiB.
+    let likely = highest - lanes as u64 * (LANE_BYTES / 5 * 4);
+    Peak { likely, highest }
 }
 
 /// A transaction keeps its body, and a prepared one is stored until it commits.
-pub(crate) fn transaction(gateway: &Gateway, body_bytes: usize, pushes: &[PushItem], others: usize) -> u64 {
+pub(crate) fn transaction(gateway: &Gateway, body_bytes: usize, pushes: &[PushItem], others: usize) -> Peak {
     let content = content_bytes(pushes).max(body_bytes as u64);
     let messages = beside_content(&gateway.node, pushes, count_lanes(pushes)) * 9 / 8;
-    let peak = 5 * content + messages + others as u64 * KEY_WRITE_BYTES;
-    // The real peak varies with timing, so a configured size gets a margin.
-    let margin = if gateway.config.is_size_configured {
-        peak / 5
-    } else {
-        0
-    };
-    peak + margin
+    let likely = 5 * content + messages + others as u64 * KEY_WRITE_BYTES;
+    // The real peak varies with timing.
+    let highest = likely + likely / 5;
+    Peak { likely, highest }
 }
 
 pub(crate) fn acks(body_bytes: usize, items: &[AckItem]) -> u64 {

@@ -34,12 +34,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
     let (parts, mut received) = gateway.receive(request).await?;
     let reading = gateway.bodies.parse_reserved(&mut received, |received| {
         let (request, counts) = read(&gateway, &parts.headers, received)?;
-        let peak = peak::push(
-            &gateway.node,
-            received.bytes.len(),
-            &request.items,
-            gateway.config.is_size_configured,
-        );
+        let peak = peak::push(&gateway.node, received.bytes.len(), &request.items);
         Ok::<_, ApiError>(((request, counts), peak))
     });
     let (mut request, counts) = reading.await?;

@@ -15,6 +15,7 @@ use laneway_core::ids::{BundleId, parse_uuid};
 use laneway_core::reply::AckedItem;
 use laneway_node::access::{Denied, Permission};
 use laneway_node::internal::state::{Aborted, Committed, MessageOp, Transacted};
+use laneway_node::memory::Peak;
 use laneway_node::{AckItem, PushItem, PushReply, Rollback, TransactRequest};
 use laneway_wire::input::{is_empty_value, with_extensions};
 use laneway_wire::limits::{GROUP_DEFAULT, TRANSACTION_BYTES_MAX};
@@ -140,14 +141,12 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
 }
 
 impl Parsed {
-    fn peak(&self, gateway: &Gateway, body_bytes: usize) -> u64 {
+    fn peak(&self, gateway: &Gateway, body_bytes: usize) -> Peak {
         let others = self.request.acks.len() + self.messages.len();
-        let peak = peak::transaction(gateway, body_bytes, &self.request.pushes, others);
-        if gateway.config.is_size_configured {
-            return peak;
-        }
+        let mut peak = peak::transaction(gateway, body_bytes, &self.request.pushes, others);
         // A transaction took little more in 0.6, so keeping 15% free would refuse some that were served.
-        peak / 5 * 4
+        peak.likely = peak.likely / 5 * 4;
+        peak
     }
 
     /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks

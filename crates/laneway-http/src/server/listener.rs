@@ -43,9 +43,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(30);
 /// The buffers of a TLS session.
 const TLS_BYTES: u64 = 48 << 10;
 
-/// Connections over a limit may take this fraction of the memory, but there is always room for
-/// [`OVERFLOW_MIN`].
-const OVERFLOW_SHARE: u64 = 32;
+/// There is always room for this many connections over a limit.
 const OVERFLOW_MIN: usize = 64;
 
 /// The time that an evicted connection gets to send its response.
@@ -120,7 +118,7 @@ pub async fn serve_gateway(
 }
 
 fn overflow_capacity(gateway: &Gateway) -> usize {
-    let fitting = gateway.node.memory().total_bytes() / OVERFLOW_SHARE / CONNECTION_BYTES;
+    let fitting = gateway.node.memory().plan().overflow_connections / CONNECTION_BYTES;
     let fitting = usize::try_from(fitting).unwrap_or(usize::MAX).max(OVERFLOW_MIN);
     gateway.config.overflow_connections_max.min(fitting)
 }

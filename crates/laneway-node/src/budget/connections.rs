@@ -55,7 +55,7 @@ impl ConnectionCharge {
 
     fn has_room(&self, bytes: u64, eighths_of_share: u64) -> bool {
         let used = self.memory.used_bytes(Connections) + bytes;
-        used <= self.memory.total_bytes() / 16
+        used <= self.memory.plan().connections_floor
             || used <= self.share() / 8 * eighths_of_share && bytes < self.memory.free_bytes(Connections)
     }
 
@@ -63,7 +63,7 @@ impl ConnectionCharge {
     fn share(&self) -> u64 {
         self.memory
             .in_flight_bytes_max()
-            .min(self.memory.total_bytes() / 2)
+            .min(self.memory.plan().connections)
     }
 }
 

@@ -219,8 +219,8 @@ impl Foundation {
             takeover: Duration::from_millis(net.takeover_ms),
         };
         let transport = Arc::clone(&self.seams.transport);
-        let memory_bytes = self.config.settings.memory_bytes_max;
-        match Peers::start_sized(transport, options, service, self.levels.clone(), memory_bytes).await {
+        let window = self.config.settings.memory_plan().peer_window;
+        match Peers::start_sized(transport, options, service, self.levels.clone(), window).await {
             Ok(peers) => {
                 // No group is open yet, so a lost node that was quicker has reached none.
                 peers.fence(&self.fenced);

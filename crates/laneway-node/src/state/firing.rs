@@ -17,15 +17,14 @@ use laneway_replica::partition::{PartitionHandle, Running};
 use super::{Fetch, StateOp, StateRequest, StateStore};
 use crate::api::{ErrorClass, ErrorCode, PushItem, RequestError, TransactRequest};
 use crate::background::Next;
+use crate::budget::REQUEST_COPIES;
+use crate::memory::{Class, MemoryKind, Size};
 use crate::state::State;
 use crate::transactions::values::Read;
 
 const ROUND_TIMERS_MAX: usize = 1_024;
 const ROUND_BYTES_MIN: u64 = 256 << 10;
 const ROUND_BYTES_MAX: u64 = 16 << 20;
-
-/// Between those sizes, the rounds of all partitions together read the node's memory divided by this.
-const MEMORY_DIVISOR: u64 = 64;
 
 /// The pause after a round that was not full, so that timers share transactions.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
@@ -49,7 +48,7 @@ pub(in crate::state) async fn fire_timers(
         return Ok(Next::on_change(next));
     }
     let replicas = &state.lanes.replicas;
-    let share = replicas.memory().total_bytes() / MEMORY_DIVISOR / replicas.partitions().len().max(1) as u64;
+    let share = replicas.memory().plan().timers / replicas.partitions().len().max(1) as u64;
     let find = move |running: &Running| {
         let (now, timers) = (running.now(), || running.machine.records_by_deadline(Clock::Due));
         let due = timers()
@@ -85,6 +84,8 @@ impl StateStore<'_> {
         let timers: Timers = due.records.iter().map(|(timer, _)| Arc::clone(timer)).collect();
         let mut batches: BTreeMap<_, (Timers, Vec<PushItem>)> = BTreeMap::new();
         let mut failed = Vec::new();
+        let memory = self.0.lanes.replicas.memory();
+        let mut work = memory.reservation(Class::Work, MemoryKind::Deliveries, None);
         for (timer, found) in timers.into_iter().zip(due.run(partition).await?) {
             let message = match found {
                 Ok(found) if found.stored.is_none() => break,
@@ -92,6 +93,8 @@ impl StateStore<'_> {
             };
             match message {
                 Ok((message, encrypts)) => {
+                    let bytes = REQUEST_COPIES * message.payload.len() as u64;
+                    work.resize(Size::small(work.size().bytes + bytes));
                     let queue = self.0.lanes.known_queue(&message.queue);
                     let target = queue.map(|row| {
                         self.0

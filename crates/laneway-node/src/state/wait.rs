@@ -41,9 +41,6 @@ const VALUES_BYTES_MAX: u64 = 4 << 20;
 /// A key's signal and the future that awaits it.
 const WATCH_BYTES: usize = 768;
 
-/// Waiting requests get the node's memory divided by this, so that they leave room for the writes.
-const MEMORY_DIVISOR: u64 = 16;
-
 /// A key with the version that the caller has, or 0 if the caller takes it for missing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KnownKey {
@@ -71,7 +68,7 @@ pub(super) struct WaitRoom(Semaphore);
 
 impl WaitRoom {
     pub(super) fn new(memory: &MemoryAccount) -> Self {
-        let bytes = usize::try_from(memory.total_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX);
+        let bytes = usize::try_from(memory.plan().key_waits).unwrap_or(usize::MAX);
         Self(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS)))
     }
 

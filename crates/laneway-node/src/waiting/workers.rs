@@ -22,10 +22,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 const PER_QUEUE_MAX: usize = 1_000;
 
-/// All consumers may take this fraction of the memory account, up to [`BYTES_MAX`]. One project gets a
-/// quarter of that.
-const ACCOUNT_DIVISOR: u64 = 32;
-const BYTES_MAX: u64 = 32 << 20;
+/// One project gets this fraction of the memory for workers.
 const PROJECT_DIVISOR: u64 = 4;
 
 /// An entry without its texts. The first entry of a queue also allocates a node of a tree.
@@ -151,7 +148,7 @@ impl Workers {
                 charge: account.charge(MemoryKind::Workers, 0),
                 swept: Instant::now(),
             }),
-            bytes_max: BYTES_MAX.min(account.total_bytes() / ACCOUNT_DIVISOR),
+            bytes_max: account.plan().workers,
         }
     }
 
@@ -307,6 +304,6 @@ mod tests {
         assert_eq!(count(&workers, "other", 1, now), (1, false));
         (0..10).for_each(|project| fill(&project.to_string()));
         assert_eq!(count(&workers, "9", 0, now), (0, true));
-        assert!(account.used_bytes(MemoryKind::Workers) <= (1 << 20) / ACCOUNT_DIVISOR);
+        assert!(account.used_bytes(MemoryKind::Workers) <= account.plan().workers);
     }
 }

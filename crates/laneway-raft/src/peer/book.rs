@@ -66,7 +66,7 @@ impl Peer {
             self.links.insert(class, (link, task));
             self.limiters
                 .entry(class)
-                .or_insert_with(|| Limiter::new(Limits::of(class, inner.memory_bytes)));
+                .or_insert_with(|| Limiter::new(Limits::of(class, inner.window_bytes)));
         }
     }
 

@@ -22,9 +22,6 @@ const REQUEST_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 /// The same on the control connection.
 const SMALL_REQUEST_BYTES_MAX: usize = 16 << 20;
 
-/// On a smaller node, a connection's requests get the node's memory divided by this.
-const WINDOW_DIVISOR: u64 = 8;
-
 /// Each request counts as at least this size, which also bounds the number of small ones.
 const REQUEST_BYTES_MIN: usize = 4 << 10;
 
@@ -56,8 +53,8 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn of(class: Class, memory_bytes: u64) -> Self {
-        let share = usize::try_from(memory_bytes / WINDOW_DIVISOR).unwrap_or(usize::MAX);
+    pub(super) fn of(class: Class, window_bytes: u64) -> Self {
+        let share = usize::try_from(window_bytes).unwrap_or(usize::MAX);
         let window = share.clamp(SMALL_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX);
         let request_bytes = match class {
             Class::Control => SMALL_REQUEST_BYTES_MAX,

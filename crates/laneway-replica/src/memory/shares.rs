@@ -63,7 +63,7 @@ pub(crate) fn total(bytes: &BytesByStage) -> u64 {
 impl MemoryAccount {
     /// How far stored state is above its limit, in percent of the reserve for draining. At most 100.
     pub fn excess_percent(&self) -> u64 {
-        let excess = self.stored_bytes().saturating_sub(self.0.stored_max);
+        let excess = self.stored_bytes().saturating_sub(self.stored_bytes_max());
         (excess.saturating_mul(100) / self.draining_reserve().max(1)).min(100)
     }
 
@@ -80,7 +80,7 @@ impl MemoryAccount {
 
     /// The same queues, but only while stored state is above its limit.
     pub fn queues_beyond_limit(&self) -> Vec<QueueId> {
-        if self.stored_bytes() > self.0.stored_max {
+        if self.stored_bytes() > self.stored_bytes_max() {
             self.queues_over_share()
         } else {
             Vec::new()

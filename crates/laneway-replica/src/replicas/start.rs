@@ -75,7 +75,7 @@ impl Setup {
             ready: self.ready,
             counters: Arc::default(),
             retention_notes: Arc::default(),
-            memory: MemoryAccount::new(self.settings.memory_bytes_max),
+            memory: MemoryAccount::with_plan(self.settings.memory_plan()),
             clock: Arc::new(
                 ClusterClock::new(self.seams.clock, others).moved_by(&self.settings.clock_offset_us),
             ),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use laneway_core::settings::GroupStart;
 use laneway_http::{HttpConfig, Origin};
 use laneway_node::internal::NodeConfig;
+use laneway_node::memory::ProcessLimit;
 use laneway_node::{FeatureLevel, NodeLimits, NodeSettings, PeerNetOptions, RaftOptions, StorageOptions};
 use laneway_webhook::AddressPolicy;
 
@@ -50,6 +51,10 @@ fn settings(cluster: &RawClusterFile, raw: &RawNodeFile) -> NodeSettings {
     if raw.memory_bytes_max > 0 {
         settings.memory_bytes_max = raw.memory_bytes_max;
     }
+    settings.process_limit = (raw.process_bytes_max > 0).then_some(ProcessLimit {
+        bytes: raw.process_bytes_max,
+        is_configured: true,
+    });
     settings
 }
 
@@ -103,8 +108,6 @@ pub(super) fn http(file: &RawNodeFile, checker: &Checker<'_>) -> Result<HttpConf
     Ok(HttpConfig {
         body_bytes_max: raw.body_bytes_max,
         bodies_bytes_max: raw.bodies_bytes_max,
-        process_bytes_max: (file.process_bytes_max > 0).then_some(file.process_bytes_max),
-        is_size_configured: file.process_bytes_max > 0,
         connections_max: raw.connections_max,
         head_read_timeout: Duration::from_millis(raw.head_read_timeout_ms),
         body_read_timeout: Duration::from_millis(raw.body_read_timeout_ms),

@@ -147,6 +147,24 @@ fn invalid_value_names_its_variable() {
 }
 
 #[test]
+fn check_config_prints_the_memory_plan() {
+    let dir = tempfile::tempdir().unwrap();
+    for (args, lines) in [
+        (
+            "--process-bytes-max 256MiB",
+            ["stored state 62.4 MiB", "margin 48.0 MiB sum 256.0 MiB"],
+        ),
+        (
+            "--memory-bytes-max 60MiB",
+            ["share of Read 30.0 MiB", "margin 0.0 MiB sum 100.0 MiB"],
+        ),
+    ] {
+        let (passed, text) = check(dir.path(), args, &[]);
+        assert!(passed && lines.iter().all(|line| text.contains(line)), "{text}");
+    }
+}
+
+#[test]
 fn check_config_shows_no_secret() {
     let dir = tempfile::tempdir().unwrap();
     let key = "5ec2e7ab".repeat(8);

@@ -1,19 +1,28 @@
 //! Reserves a request's peak memory between receiving its body and doing its work.
 
-use laneway_wire::limits::ITEMS_MAX;
+use std::time::Duration;
 
-use super::{BodyReader, Received, line};
+use laneway_node::internal::runtime::release_memory;
+use laneway_node::memory::{Class, Peak, Size};
+use laneway_wire::limits::ITEMS_MAX;
+use tokio::time::sleep;
+
+use super::{BodyReader, Received, WAIT_MAX};
 use crate::error::ApiError;
 use crate::gateway::peak;
 use crate::json;
+
+/// An idle thread takes a quarter of a second to give up its memory.
+const RELEASE_PAUSE: Duration = Duration::from_millis(100);
+const RELEASE_ATTEMPTS: usize = 6;
 
 impl BodyReader {
     /// Waits until the request may take `peak` bytes, which include its body.
     ///
     /// Errors: 413 or 429 if it could not fit alone, and 429 if its turn does not come in time.
     pub(crate) async fn reserve_peak(&self, received: &mut Received, peak: u64) -> Result<(), ApiError> {
-        while !self.room.try_start_work(received, peak)? {
-            Box::pin(self.room.wait_for_peak(received, peak)).await?;
+        if !self.try_start_work(received, peak.into())? {
+            Box::pin(self.wait_for_peak(received, peak.into())).await?;
         }
         Ok(())
     }
@@ -23,56 +32,130 @@ impl BodyReader {
     ///
     /// Parsed items can take many times their text. So a request that has to wait drops them and is parsed
     /// again, and a long list is parsed only in its turn.
-    pub(crate) async fn parse_reserved<T, E: From<ApiError>>(
+    pub(crate) async fn parse_reserved<T, P: Into<Peak>, E: From<ApiError>>(
         &self,
         received: &mut Received,
-        mut parse: impl FnMut(&mut Received) -> Result<(T, u64), E>,
+        mut parse: impl FnMut(&mut Received) -> Result<(T, P), E>,
     ) -> Result<T, E> {
         let length = received.length;
-        let charged = received.held.memory.bytes();
+        let charged = received.held.memory.size();
+        let plan = self.memory.plan();
         loop {
-            let has_turn = received.held.work.is_some();
-            let mut spare = self.room.small_peak_bytes();
+            let has_turn = received.work.size().claim > 0;
+            let mut spare = plan.small_peak;
             if has_turn {
-                spare = spare.max(self.room.alone_bytes().saturating_sub(peak::parsing(length, 0)));
+                let alone = plan.peak_max(self.memory.stored_bytes());
+                spare = spare.max(alone.saturating_sub(peak::parsing(length, 0)));
             }
             let items_max = usize::try_from(spare / peak::PARSED_ITEM_BYTES).unwrap_or(usize::MAX);
             let known_peak = match json::with_room_for(items_max, || parse(received)) {
                 Some(parsed) => {
                     let (parsed, peak) = parsed?;
-                    if self.room.try_start_work(received, peak)? {
+                    let peak: Peak = peak.into();
+                    if self.try_start_work(received, peak)? {
                         return Ok(parsed);
                     }
                     Some(peak)
                 }
                 None if has_turn => {
                     let items = ITEMS_MAX.max(items_max.saturating_add(1));
-                    let stored = self.room.memory.stored_bytes();
-                    return Err(self.room.refusal(peak::parsing(length, items), stored).into());
+                    let stored = self.memory.stored_bytes();
+                    return Err(self.refusal(peak::parsing(length, items), stored).into());
                 }
                 None => None,
             };
             // The next attempt charges again for what it unpacks.
             received.length = length;
             received.held.memory.resize(charged);
-            line::shrink(&mut received.held.units, length as u64);
             if let Some(peak) = known_peak {
-                Box::pin(self.room.wait_for_peak(received, peak)).await?;
+                Box::pin(self.wait_for_peak(received, peak)).await?;
             } else {
                 let parsing = peak::parsing(length, ITEMS_MAX.min(length / peak::ITEM_TEXT_BYTES));
-                Box::pin(self.room.wait_for_work(&mut received.held, parsing)).await?;
+                Box::pin(self.wait_for_work(received, parsing)).await?;
             }
         }
     }
+
+    /// Reserves `peak`, unless that would have to wait. Fails if it could not fit even alone.
+    fn try_start_work(&self, received: &mut Received, peak: Peak) -> Result<bool, ApiError> {
+        let deciding = self.memory.plan().deciding_bytes(peak);
+        let size = work_size(received, peak.highest);
+        if deciding <= self.memory.plan().small_peak {
+            received.work.resize(size.claiming(0));
+            return Ok(true);
+        }
+        self.check_peak(deciding)?;
+        let may_start = received.work.try_reserve(size) && !self.is_tight(received, deciding);
+        if may_start {
+            received.work.resize(size);
+        }
+        Ok(may_start)
+    }
+
+    async fn wait_for_work(&self, received: &mut Received, peak: u64) -> Result<(), ApiError> {
+        let size = work_size(received, peak);
+        if received.work.try_reserve(size) {
+            return Ok(());
+        }
+        // Those ahead in the line may need what this request has.
+        received.work.resize(Size::default());
+        received.headroom = None;
+        let is_reserved = received.work.reserve(size, WAIT_MAX).await;
+        is_reserved.then_some(()).ok_or_else(|| self.full())
+    }
+
+    /// Waits for the turn of `peak`, and until earlier work has returned enough memory to the system.
+    pub(super) async fn wait_for_peak(&self, received: &mut Received, peak: Peak) -> Result<(), ApiError> {
+        self.wait_for_work(received, peak.highest).await?;
+        let peak = self.memory.plan().deciding_bytes(peak);
+        let is_tight = self.is_tight(received, peak);
+        received.measured_peak = received.measured_peak.max(peak);
+        if !is_tight {
+            return Ok(());
+        }
+        if received.headroom.is_none() {
+            received.headroom = Some(Box::new(self.memory.reserve_headroom().await));
+        }
+        let mut attempts = 0..RELEASE_ATTEMPTS;
+        while let missing @ 1.. = self.missing_bytes(received, peak) {
+            if attempts.next().is_none() {
+                let taken = (self.memory.plan().peak_max(0) + missing).saturating_sub(peak);
+                return Err(self.refusal(peak, taken));
+            }
+            // Each poll of a large request takes a thread, so this gets a task of its own.
+            tokio::spawn(release_memory());
+            sleep(RELEASE_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Whether `peak` would leave no room for maintenance to copy the largest message. Only a request that
+    /// runs alone is measured, so memory that does not fall stops no other.
+    pub(super) fn is_tight(&self, received: &Received, peak: u64) -> bool {
+        peak > self.memory.plan().share(Class::Work).max(received.measured_peak)
+            && self.missing_bytes(received, peak.saturating_add(self.bytes_max())) > 0
+    }
+
+    /// By how much the process holds too much for `peak`, which includes the body.
+    fn missing_bytes(&self, received: &Received, peak: u64) -> u64 {
+        let needed = peak
+            .saturating_add((self.measure)())
+            .saturating_sub(received.bytes.len() as u64);
+        needed.saturating_sub(self.memory.plan().resident)
+    }
+}
+
+/// The body's reservation already pays for a part of the peak.
+fn work_size(received: &Received, peak: u64) -> Size {
+    Size::small(peak.saturating_sub(received.held.memory.size().bytes)).claiming(peak)
 }
 
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::time::Duration;
 
     use axum::http::HeaderMap;
-    use laneway_node::memory::{MemoryAccount, MemoryKind};
+    use laneway_node::memory::{MemoryAccount, MemoryKind, MemoryPlan, ProcessLimit};
     use tokio::time::timeout;
 
     use super::*;
@@ -85,12 +168,13 @@ mod tests {
     }
 
     fn reader(process_mib: u64) -> BodyReader {
-        let config = HttpConfig {
-            process_bytes_max: Some(process_mib * MIB),
-            ..HttpConfig::default()
+        let limit = ProcessLimit {
+            bytes: process_mib * MIB,
+            is_configured: false,
         };
-        let mut reader = BodyReader::new(&config, &MemoryAccount::new(process_mib * MIB / 5 * 3));
-        reader.room.measure = || RESIDENT.get();
+        let memory = MemoryAccount::with_plan(MemoryPlan::new(Some(limit), limit.default_total()));
+        let mut reader = BodyReader::new(&HttpConfig::default(), &memory);
+        reader.measure = || RESIDENT.get();
         reader
     }
 
@@ -117,7 +201,7 @@ mod tests {
             drop(first);
             second.await.unwrap();
         }
-        assert_eq!(reader.room.memory.used_bytes(MemoryKind::Requests), 0);
+        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 0);
     }
 
     #[tokio::test]
@@ -131,7 +215,7 @@ mod tests {
     #[tokio::test]
     async fn request_that_lacks_the_room_of_stored_state_may_be_retried() {
         let reader = reader(256);
-        let stored = reader.room.memory.charge(MemoryKind::Partitions, 70 * MIB);
+        let stored = reader.memory.charge(MemoryKind::Partitions, 70 * MIB);
         assert_eq!(start(&reader, 1, 150 * MIB).await.unwrap_err().parts().0, 429);
         drop(stored);
         start(&reader, 1, 150 * MIB).await.unwrap();
