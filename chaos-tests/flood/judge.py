@@ -8,10 +8,9 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from client import Failure, Request, require
-from node import Node
+from node import Broker, Node
 
 CALLERS = 32
 MEMORY_SHARE_MAX = 0.85
@@ -53,6 +52,7 @@ class Neighbour:
 class Step:
     name: str
     peak_mib: int = 0
+    untracked_mib: int = 0
     threads: int = 0
     is_over_limit: bool = False
     note: str = ""
@@ -66,6 +66,10 @@ class Step:
                 self.peak_mib = max(self.peak_mib, peak_mib)
                 self.threads = max(self.threads, threads)
 
+    def scrape_until(self, ended: threading.Event, nodes: Sequence[Node]) -> None:
+        while not ended.wait(0.25):
+            self.untracked_mib = max(self.untracked_mib, *map(Node.untracked_mib, nodes))
+
     @contextlib.contextmanager
     def collecting(self) -> Iterator[None]:
         try:
@@ -78,7 +82,7 @@ class Step:
 class Run:
     """One part of the check: its options, and the steps so far."""
 
-    binary: Path
+    broker: Broker
     only: str
     seconds: float
     lanes: int
@@ -90,8 +94,8 @@ class Run:
         step = Step(name)
         started = time.monotonic()
         ended = threading.Event()
-        with ThreadPoolExecutor(2) as pool:
-            watchers = [pool.submit(step.sample_until, ended, nodes)]
+        with ThreadPoolExecutor(3) as pool:
+            watchers = [pool.submit(watch, ended, nodes) for watch in (step.sample_until, step.scrape_until)]
             if neighbour:
                 watchers.append(pool.submit(neighbour.ack_until, ended))
             try:
@@ -104,15 +108,17 @@ class Run:
             with step.collecting():
                 check()
         other_faults = len(step.faults)
-        if step.peak_mib >= MEMORY_SHARE_MAX * nodes[0].size_mib:
-            step.faults.append(
-                f"{step.peak_mib} MiB is over {MEMORY_SHARE_MAX:.0%} of {nodes[0].size_mib} MiB"
-            )
+        share = 1 if self.broker.detects_limit else MEMORY_SHARE_MAX
+        if step.peak_mib >= share * nodes[0].size_mib:
+            step.faults.append(f"{step.peak_mib} MiB is over {share:.0%} of {nodes[0].size_mib} MiB")
+        if step.untracked_mib > (allowance := nodes[0].untracked_mib_max):
+            step.faults.append(f"{step.untracked_mib} MiB are untracked, and the plan allows {allowance}")
         if step.threads > THREADS_MAX:
             step.faults.append(f"{step.threads} threads are more than {THREADS_MAX}")
         step.is_over_limit = len(step.faults) > other_faults
         self.steps.append(step)
-        figures = f"{step.peak_mib:4} MiB {step.threads:3} threads {time.monotonic() - started:5.1f} s"
+        figures = f"{step.peak_mib:4} MiB {step.untracked_mib:4} untracked "
+        figures += f"{step.threads:3} threads {time.monotonic() - started:5.1f} s"
         print(f"{'FAIL' if step.faults else 'ok  '} {figures}  {name}  {step.note}", flush=True)
         for fault in dict.fromkeys(step.faults):
             print(f"     {fault}", flush=True)

@@ -11,6 +11,7 @@ from pathlib import Path
 import routes
 import scenarios
 from judge import Run, Step
+from node import Broker
 
 PARTS: dict[str, Callable[[Run], None]] = {
     "regressions": scenarios.regressions,
@@ -22,6 +23,7 @@ PARTS: dict[str, Callable[[Run], None]] = {
     "background-1024": lambda run: scenarios.background(run, 1024),
     "lanes": scenarios.many_lanes,
 }
+PARTS |= {f"{name}-detected": PARTS[name] for name in PARTS if name.endswith(("regressions", "-256"))}
 
 
 def main() -> int:
@@ -52,7 +54,8 @@ def main() -> int:
     count = 0
     for part in args.part or PARTS:
         print(f"=== {part}", flush=True)
-        run = Run(args.binary.resolve(), args.only, args.seconds, args.lanes)
+        broker = Broker(args.binary.resolve(), detects_limit=part.endswith("-detected"))
+        run = Run(broker, args.only, args.seconds, args.lanes)
         started = time.monotonic()
         setup = Step("between steps")
         with setup.collecting():

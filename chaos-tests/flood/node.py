@@ -2,15 +2,31 @@
 
 import contextlib
 import functools
+import re
 import shutil
 import socket
 import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 from client import HOST, MIB, WAIT_SECONDS, Connection, Request, Response, require, wait_until
+
+# Runs in a mount namespace of its own. The node reads the limit as in a container, with either version of
+# cgroups, but nothing enforces it, so a peak above it is measured.
+SHOW_LIMIT = (
+    "mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory"
+    ' && echo "$0" > /sys/fs/cgroup/memory.max && echo "$0" > /sys/fs/cgroup/memory/memory.limit_in_bytes'
+    ' && exec "$@"'
+)
+
+
+@dataclass(frozen=True)
+class Broker:
+    binary: Path
+    detects_limit: bool
 
 
 def reserve_port() -> socket.socket:
@@ -32,7 +48,8 @@ def takes_size(binary: Path) -> bool:
 
 
 class Node:
-    def __init__(self, binary: Path, folder: Path, number: int, size_mib: int, capped: bool, settings: str):
+    def __init__(self, broker: Broker, folder: Path, number: int, size_mib: int, capped: bool, settings: str):
+        binary = broker.binary
         self.size_mib = size_mib
         self.holders = [reserve_port() for _ in range(4)]
         self.port, self.tyo_port, self.peer_port, self.closed_port = (
@@ -42,16 +59,27 @@ class Node:
         config = folder / f"{number}.toml"
         size = size_mib * MIB
         limit = f"process_bytes_max = {size}" if takes_size(binary) else f"memory_bytes_max = {size * 3 // 5}"
+        launcher = [str(binary)]
+        if broker.detects_limit:
+            limit = ""
+            launcher[:0] = ["unshare", "--map-root-user", "--mount", "/bin/sh", "-c", SHOW_LIMIT, str(size)]
         config.write_text(
             f"node = {number}\ndata_dir = 'data-{number}'\n{limit}\n"
             f"listen = '{HOST}:{self.port}'\ntyo.listen = '{HOST}:{self.tyo_port}'\n"
             f"master_key_file = 'master.key'\nwebhooks.allow = '{HOST}'\n{settings}"
         )
-        self.command = [str(binary), "serve", "--config", str(config)]
+        self.check_command = [*launcher, "check-config", str(config)]
+        self.command = [*launcher, "serve", "--config", str(config)]
         if capped:
             self.command[:0] = ["/bin/sh", "-c", f'ulimit -d {size_mib * 1024} && exec "$@"', "sh"]
 
     def start(self) -> None:
+        checked = subprocess.run(self.check_command, capture_output=True, env={}, check=False)
+        require(checked.returncode == 0, f"the node cannot start: {checked.stderr!r}")
+        # Releases before 0.8 print no plan.
+        plan = dict(re.findall(r"^ +(\w[\w ]*?) +([\d.]+) MiB$", checked.stdout.decode(), re.MULTILINE))
+        require(not plan or float(plan["sum"]) == self.size_mib, f"the node plans for another size: {plan}")
+        self.untracked_mib_max = float(plan["untracked allowance"] if plan else "inf")
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env={})
 
@@ -76,6 +104,14 @@ class Node:
         except (OSError, KeyError):
             # The process has ended, which `check_alive` reports.
             return 0, 0
+
+    def untracked_mib(self) -> int:
+        """What the process holds beyond its account, or 0 while it is down."""
+        with contextlib.suppress(OSError):
+            page = Connection(self.port).exchange(Request("GET /metrics/prometheus")).body
+            if sample := re.search(rb"^laneway_memory_untracked_bytes (\d+)", page, re.MULTILINE):
+                return int(sample[1]) // MIB
+        return 0
 
     def reset_peak(self) -> None:
         self.check_alive()
@@ -118,7 +154,7 @@ class Node:
 
 @contextlib.contextmanager
 def cluster(
-    binary: Path, size_mib: int, count: int = 1, capped: bool = False, archive: bool = False
+    broker: Broker, size_mib: int, count: int = 1, capped: bool = False, archive: bool = False
 ) -> Iterator[list[Node]]:
     """Starts nodes with default settings. `capped` also enforces their size with `ulimit -d`."""
     with contextlib.ExitStack() as stack:
@@ -126,7 +162,7 @@ def cluster(
         stack.callback(shutil.rmtree, folder)
         (folder / "master.key").write_text("07" * 32)
         settings = f"archive.url = '{(folder / 'archive').as_uri()}'\n" if archive else ""
-        nodes = [Node(binary, folder, at + 1, size_mib, capped, settings) for at in range(count)]
+        nodes = [Node(broker, folder, at + 1, size_mib, capped, settings) for at in range(count)]
         peers = (
             f"[[nodes]]\nnode = {at + 1}\npeer = '{HOST}:{it.peer_port}'\n" for at, it in enumerate(nodes)
         )

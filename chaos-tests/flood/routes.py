@@ -148,10 +148,10 @@ class Subject:
 
 
 def drive_all(run: Run, size_mib: int, is_full: bool) -> None:
-    with cluster(run.binary, size_mib) as (node,):
+    with cluster(run.broker, size_mib) as (node,):
         lines = [it for it in plan(node.call("GET /openapi.json").json()) if re.search(run.only, it.name)]
     while lines:
-        with cluster(run.binary, size_mib) as (node,):
+        with cluster(run.broker, size_mib) as (node,):
             with run.step("the fixtures", [node], None) as step:
                 subject = None
                 subject = Subject(node, is_full)

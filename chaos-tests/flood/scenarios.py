@@ -119,7 +119,7 @@ def regressions(run: Run) -> None:
     ]
     for name, size_mib, capped, load in cases:
         if re.search(run.only, name):
-            with cluster(run.binary, size_mib, capped=capped) as (node,):
+            with cluster(run.broker, size_mib, capped=capped) as (node,):
                 with run.step(f"{name}, {size_mib} MiB", [node], Neighbour(node)):
                     load(node)
 
@@ -168,7 +168,7 @@ def applied(node: Node) -> dict[str, int]:
 
 
 def background(run: Run, size_mib: int) -> None:
-    with cluster(run.binary, size_mib, count=3, archive=True) as nodes:
+    with cluster(run.broker, size_mib, count=3, archive=True) as nodes:
         node, _, follower = nodes
         neighbour = Neighbour(node)
         follower.kill()
@@ -222,7 +222,7 @@ def many_lanes(run: Run) -> None:
 
     resent: Counter[str] = Counter()
     thousands = run.lanes // 1000
-    with cluster(run.binary, 512) as (node,):
+    with cluster(run.broker, 512) as (node,):
         neighbour = Neighbour(node)
         with run.step(f"write {thousands * 1000:,} lanes", [node], neighbour) as step:
             in_parallel(2, thousands, write)
