@@ -301,3 +301,60 @@ pub(crate) fn message_over_grant() -> RequestError {
         "the message exceeds the reserved memory",
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn budget(cap: u64) -> (ResponseBudget, MemoryAccount) {
+        let memory = MemoryAccount::new(128 * MIB);
+        (
+            ResponseBudget::new(cap).charged_to(&memory, MemoryKind::Responses),
+            memory,
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lone_request_outgrows_the_cap_and_pays_for_copies_until_it_ends() {
+        let (budget, memory) = budget(MIB);
+        let used = || (budget.used_bytes(), memory.used_bytes(MemoryKind::Responses));
+        let request = async {
+            for _ in 0..3 {
+                reserve_exactly(MIB).await.unwrap().keep(MIB);
+            }
+            assert!(reserve(0..=MIB).await.is_err());
+            assert_eq!(used(), (3 * MIB, 6 * MIB));
+        };
+        let response = budget.scope(request).await;
+        assert_eq!(used(), (3 * MIB, 3 * MIB));
+        drop(response);
+        assert_eq!(used(), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn oversized_messages_take_turns_and_pass_listings() {
+        let (budget, _) = budget(128 * MIB);
+        let oversized = async |_, is_strict| {
+            if is_strict {
+                Err(message_over_grant().into())
+            } else {
+                Ok(())
+            }
+        };
+        let requests = async {
+            let mut listings = Vec::new();
+            while let Ok(grant) = reserve_for_listing().await {
+                listings.push(grant);
+            }
+            assert_eq!(listings.len(), 4);
+            let first = read(MIB, oversized).await;
+            assert!(first.is_ok() && read(MIB, oversized).await.is_err());
+            assert!(reserve(0..=MIB).await.is_ok());
+            drop(first);
+            assert!(read(MIB, oversized).await.is_ok());
+        };
+        budget.scope(requests).await;
+    }
+}

@@ -336,6 +336,14 @@ impl BodyReader {
         {
             return Err(ApiError::payload_too_large(self.body_bytes_max.min(bound)));
         }
+        // A reserved peak includes these bytes, and must not take their room.
+        let more = self
+            .size(received.length, 0)
+            .bytes
+            .saturating_sub(received.held.memory.size().bytes);
+        let mut work = received.work.size();
+        work.bytes = work.bytes.saturating_sub(more);
+        received.work.resize(work);
         self.reserve(&mut received.held, received.length, 0)
     }
 
@@ -344,7 +352,7 @@ impl BodyReader {
         self.memory.reservation(class, MemoryKind::Requests, cap)
     }
 
-    /// The size of a body of `length` in a buffer of at least `capacity`. The largest must still fit on a small
+    /// The size of a body of `length` in a buffer of at least `capacity`. The largest must fit on a small
     /// or full node, beside the connections of those that wait.
     fn size(&self, length: usize, capacity: usize) -> Size {
         let buffer = length.max(capacity) as u64;

@@ -70,7 +70,7 @@ impl From<u64> for Peak {
     }
 }
 
-/// The sizes that follow from the process's limit and the account's total, in bytes unless they say otherwise.
+/// The sizes that follow from the process's limit and the account's total. All but `backups` are bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPlan {
     /// `u64::MAX` bytes if there is none.

@@ -205,6 +205,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn peak_is_charged_whole_and_leaves_room_for_what_its_body_unpacks() {
+        let reader = reader(256);
+        let _full = reader
+            .memory
+            .charge(MemoryKind::Partitions, reader.memory.stored_bytes_max());
+        let mut received = start(&reader, 1, 36 * MIB).await.unwrap();
+        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 36 * MIB);
+        reader.charge(&mut received, 17 * MIB).unwrap();
+    }
+
+    #[tokio::test]
     async fn refusal_names_a_size_that_serves_the_request() {
         let error = start(&reader(256), 1, 290 * MIB).await.unwrap_err();
         assert_eq!(error.parts().0, 413);
