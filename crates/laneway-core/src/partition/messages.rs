@@ -57,7 +57,7 @@ use crate::reply::{Effect, Outcome, Reply, StoreChange};
 use crate::rows::{Row, RowKey};
 use crate::time::{LeaseTime, Stamps};
 use crate::tracker::Tracker;
-use expiring::Expiring;
+use expiring::{Expiring, Unpadded};
 use index::Index;
 use redrive::HoldKind;
 
@@ -71,7 +71,7 @@ pub struct MessageTables {
     queues: BTreeMap<QueueId, QueueState>,
     lanes: BTreeMap<LaneId, MessageLane>,
     pages: BTreeMap<Position, Vec<Delivery>>,
-    acks: Expiring<u128>,
+    acks: Expiring<Unpadded>,
     replies: Expiring<MessageReply>,
     parking: BTreeMap<LaneId, Parking>,
     controls: BTreeMap<Position, Controls>,

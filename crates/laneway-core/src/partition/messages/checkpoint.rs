@@ -1,6 +1,7 @@
 //! The tables as checkpoint rows, and rebuilding the indexes from them.
 
 use super::MessageTables;
+use super::expiring::Unpadded;
 use super::index::{Index, PageSummary, QueueIndex};
 use super::send::lane_id;
 use crate::ids::{LaneId, Offset, SLOTS};
@@ -17,8 +18,8 @@ impl MessageTables {
             MessageKey::Queue(id) => self.queues.contains_key(&id),
             MessageKey::Lane(id) => self.lanes.contains_key(&id),
             MessageKey::Page(page) => self.pages.contains_key(&page),
-            MessageKey::Acks(key) => self.acks.rows().contains_key(&key),
-            MessageKey::Reply(key) => self.replies.rows().contains_key(&key),
+            MessageKey::Acks(key) => self.acks.get(key).is_some(),
+            MessageKey::Reply(key) => self.replies.get(key).is_some(),
             MessageKey::Parking(id) => self.parking.contains_key(&id),
             MessageKey::Controls(key) => self.controls.contains_key(&key),
             MessageKey::ControlState(key) => self.control_states.contains_key(&key),
@@ -38,12 +39,12 @@ impl MessageTables {
             MessageKey::Lane(id) => MessageRow::Lane(Box::new(self.lanes[&id].clone())),
             MessageKey::Page(page) => MessageRow::Page(self.pages[&page].clone()),
             MessageKey::Acks(key) => {
-                let (expires, acked) = self.acks.rows()[&key];
-                MessageRow::Acks(expires, acked)
+                let (expires, acked) = self.acks.get(key).expect("it exists");
+                MessageRow::Acks(expires, acked.0)
             }
             MessageKey::Reply(key) => {
-                let (expires, reply) = self.replies.rows()[&key].clone();
-                MessageRow::Reply(expires, reply)
+                let (expires, reply) = self.replies.get(key).expect("it exists");
+                MessageRow::Reply(expires, reply.clone())
             }
             MessageKey::Parking(id) => MessageRow::Parking(Box::new(self.parking[&id].clone())),
             MessageKey::Controls(key) => MessageRow::Controls(Box::new(self.controls[&key])),
@@ -103,7 +104,7 @@ impl MessageTables {
                 self.pages.insert(page, records);
             }
             (MessageKey::Acks(key), MessageRow::Acks(expires, acked)) => {
-                self.acks.insert(key, expires, acked)
+                self.acks.insert(key, expires, Unpadded(acked))
             }
             (MessageKey::Reply(key), MessageRow::Reply(expires, reply)) => {
                 self.replies.insert(key, expires, reply)
@@ -216,8 +217,8 @@ impl MessageTables {
             .chain(keys!(&self.queues, MessageKey::Queue))
             .chain(keys!(&self.lanes, MessageKey::Lane))
             .chain(keys!(&self.pages, MessageKey::Page))
-            .chain(keys!(self.acks.rows(), MessageKey::Acks))
-            .chain(keys!(self.replies.rows(), MessageKey::Reply))
+            .chain(self.acks.keys_after(after, MessageKey::Acks))
+            .chain(self.replies.keys_after(after, MessageKey::Reply))
             .chain(keys!(&self.parking, MessageKey::Parking))
             .chain(keys!(&self.controls, MessageKey::Controls))
             .chain(keys!(&self.control_states, MessageKey::ControlState))

@@ -55,6 +55,9 @@ const DORMANT_INDEX_BYTES: u64 = 18;
 /// its records are kept and its acks are remembered. A dead letter holds it too, for its replay.
 const FINISH_BYTES: u64 = 80;
 
+/// The remembered acks of one receive.
+pub(super) const ACKS_BYTES: u64 = 56;
+
 /// The further index entries of a job in a workflow.
 const MEMBER_BYTES: u64 = 256;
 
@@ -104,8 +107,11 @@ impl MessageTables {
                 });
                 self.weight_in(page.lane, bytes)
             }
-            MessageKey::Acks(key) => Weight::unowned(row_bytes(self.acks.rows().get(&key))),
-            MessageKey::Reply(key) => Weight::unowned(row_bytes(self.replies.rows().get(&key))),
+            MessageKey::Acks(key) => {
+                let bytes = self.acks.get(key).map_or(0, |_| ACKS_BYTES);
+                Weight::of_queue(QueueId((key >> 64) as u64), Stage::Finished, bytes)
+            }
+            MessageKey::Reply(key) => Weight::unowned(row_bytes(self.replies.get(key).map(|(_, it)| it))),
             MessageKey::Parking(id) => self.weight_in(id, row_bytes(self.parking.get(&id))),
             MessageKey::Controls(key) => {
                 self.weight_in(key.lane, self.controls.get(&key).map_or(0, |_| CONTROLS_BYTES))
@@ -192,7 +198,7 @@ impl MessageTables {
     }
 
     pub(in crate::partition) fn has_kept_replies(&self) -> bool {
-        !self.acks.rows().is_empty() || !self.replies.rows().is_empty()
+        self.acks.len() + self.replies.len() > 0
     }
 }
 

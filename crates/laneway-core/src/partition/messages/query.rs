@@ -172,8 +172,8 @@ impl MessageTables {
     }
 
     pub fn recorded_reply(&self, key: u128, now: LeaseTime) -> Option<&MessageReply> {
-        let (expires, reply) = self.replies.rows().get(&key)?;
-        (now < *expires).then_some(reply)
+        let (expires, reply) = self.replies.get(key)?;
+        (now < expires).then_some(reply)
     }
 
     /// The state of a message that has a record.

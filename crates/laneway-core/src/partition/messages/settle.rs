@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::edit::search;
+use super::expiring::Unpadded;
 use super::{Engine, plus_seconds};
 use crate::history::HistoryKey;
 use crate::ids::QueueId;
@@ -84,7 +85,7 @@ impl Engine<'_> {
         let mut results = results.iter_mut();
         for receipts in settle.receipts.chunk_by(|a, b| key_of(a.0) == key_of(b.0)) {
             let key = key_of(receipts[0].0);
-            let before = self.tables.acks.rows().get(&key).map_or(0, |(_, acked)| *acked);
+            let before = self.tables.acks.get(key).map_or(0, |(_, acked)| acked.0);
             let mut acked = before;
             for ((receipt, action), result) in receipts.iter().zip(&mut results) {
                 let bit = 1 << (receipt.nonce & NONCE_INDEX_MASK);
@@ -96,7 +97,9 @@ impl Engine<'_> {
             }
             if acked != before {
                 self.touch(MessageKey::Acks(key));
-                self.tables.acks.insert(key, self.replay_deadline(), acked);
+                self.tables
+                    .acks
+                    .insert(key, self.replay_deadline(), Unpadded(acked));
             }
         }
     }

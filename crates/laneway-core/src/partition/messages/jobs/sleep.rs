@@ -8,6 +8,7 @@ use crate::ids::QueueId;
 use crate::messages::controls::{Due, Requeue, RequeueTo, Unchanged};
 use crate::messages::jobs::{JobId, Signal, Sleep, SleepError, SleepState};
 use crate::messages::{DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Position};
+use crate::partition::messages::expiring::Unpadded;
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
 
@@ -38,11 +39,13 @@ impl Engine<'_> {
             let nonce = sleep.receipt.nonce;
             let key = u128::from(queue.0) << 64 | u128::from(nonce & !NONCE_INDEX_MASK) | 1;
             let bit = 1_u128 << (nonce & NONCE_INDEX_MASK);
-            let slept = self.tables.acks.rows().get(&key).map_or(0, |(_, bits)| *bits);
+            let slept = self.tables.acks.get(key).map_or(0, |(_, bits)| bits.0);
             if slept & bit == 0 || self.tables.message_at(queue, sleep.receipt.position).is_some() {
                 self.sleep_job(queue, sleep)?;
                 self.touch(MessageKey::Acks(key));
-                self.tables.acks.insert(key, self.replay_deadline(), slept | bit);
+                self.tables
+                    .acks
+                    .insert(key, self.replay_deadline(), Unpadded(slept | bit));
             }
             Ok(())
         });
