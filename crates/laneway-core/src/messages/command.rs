@@ -42,6 +42,9 @@ pub enum MessageCommand {
     /// Needs feature level 7.
     #[doc(hidden)]
     PackDormant(PackDormant),
+    /// Leaves it to the leader's memory account to limit the records of jobs. Needs feature level 8.
+    #[doc(hidden)]
+    RaiseRecordLimits,
 }
 
 impl MessageCommand {
@@ -57,7 +60,7 @@ impl MessageCommand {
     /// The ranges of the entry's blob that the command stores.
     pub fn blocks_mut(&mut self) -> Vec<&mut Block> {
         match self {
-            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) => Vec::new(),
+            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) | Self::RaiseRecordLimits => Vec::new(),
             Self::Workflow(command) => command.blocks_mut(),
             Self::PackJobs(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
             Self::PackDormant(command) => command.attempts.iter_mut().map(|new| &mut new.block).collect(),

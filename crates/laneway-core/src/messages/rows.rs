@@ -96,6 +96,8 @@ pub enum MessageKey {
     JobPack(u32),
     #[doc(hidden)]
     DormantPack(u32),
+    #[doc(hidden)]
+    RaisedLimits,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -149,6 +151,8 @@ pub enum MessageRow {
         Option<Box<StoredAttempts>>,
         Box<SleepState>,
     ),
+    #[doc(hidden)]
+    RaisedLimits,
 }
 
 /// A queue in one partition.

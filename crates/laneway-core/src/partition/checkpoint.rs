@@ -147,7 +147,9 @@ impl PartitionMachine {
             .map_err(|number| LoadError::KeptAnswer { number })?;
         self.check_parking()?;
         self.tables.messages.finish_load()?;
-        self.tables.state.finish_load(self.tables.messages.values())?;
+        self.tables
+            .state
+            .finish_load(self.tables.messages.values(), self.tables.messages.limit_factor())?;
         for row in self.tables.bundles.values() {
             self.index.add_bundle(row);
         }

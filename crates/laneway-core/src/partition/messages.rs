@@ -82,6 +82,7 @@ pub struct MessageTables {
     workflows: BTreeMap<WorkflowId, Workflow>,
     packs: BTreeMap<u32, Box<JobPack>>,
     dormant: BTreeMap<u32, Box<DormantPack>>,
+    has_raised_limits: bool,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -181,6 +182,10 @@ impl Engine<'_> {
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::PackJobs(packs) => packs.iter().for_each(|pack| self.pack_jobs(pack)),
             MessageCommand::PackDormant(command) => self.pack_dormant(&command),
+            MessageCommand::RaiseRecordLimits => {
+                self.touch(MessageKey::RaisedLimits);
+                self.tables.has_raised_limits = true;
+            }
             MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {
                 queue,

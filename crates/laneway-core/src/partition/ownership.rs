@@ -46,6 +46,7 @@ impl PartitionMachine {
             Command::Messages(
                 MessageCommand::PutQueue(_)
                 | MessageCommand::Trim
+                | MessageCommand::RaiseRecordLimits
                 | MessageCommand::PackJobs(_)
                 | MessageCommand::PackDormant(_),
             )

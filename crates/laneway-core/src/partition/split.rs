@@ -148,6 +148,7 @@ impl PartitionMachine {
             | RowKey::State(StateKey::Prepared(_) | StateKey::PreparedMessages(_))
             | RowKey::Messages(
                 MessageKey::LaneCounter
+                | MessageKey::RaisedLimits
                 | MessageKey::Queue(_)
                 | MessageKey::Acks(_)
                 | MessageKey::Reply(_)

@@ -56,6 +56,7 @@ struct Work {
     /// The time at which jobs or workflows needed a round, if they did.
     round: Option<WallTime>,
     has_records: bool,
+    has_low_limits: bool,
     has_packable_jobs: bool,
     parked: u64,
 }
@@ -66,6 +67,7 @@ impl Work {
             trim: tables.needs_trim() || tables.has_expired_pack(now.wall),
             round: tables.needs_workflow_round(now.wall).then_some(now.wall),
             has_records: tables.has_records(),
+            has_low_limits: tables.has_records() && tables.limit_factor() == 1,
             has_packable_jobs: tables.has_packable_jobs(),
             parked: tables.parked_workflows() as u64,
             ..Self::default()
@@ -144,13 +146,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     if let Some(now) = work.round {
         error = leader.run_rounds(now).await.err().or(error);
     }
-    if work.has_packable_jobs && owner.router.feature_level() >= FeatureLevel::RELEASE_0_7 {
-        let packed = Box::pin(leader.pack_dormant(owner.dormant_policy()));
-        error = packed.await.err().or(error);
-    }
-    if work.has_records && owner.has_details() {
-        error = Box::pin(leader.pack_jobs()).await.err().or(error);
-    }
+    error = Box::pin(maintain_records(owner, &leader, &work)).await.or(error);
     let pause = PAUSE + PAUSE_PER_QUEUE * work.queues;
     let is_waiting = work.has_records || !work.throttled.is_empty() || !work.dead_letters.is_empty();
     Ok(match owner.replicas.handle(partition.id) {
@@ -159,6 +155,29 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
         }
         _ => Next::after(pause).despite(error),
     })
+}
+
+/// Returns the last error.
+async fn maintain_records(owner: &Messages, leader: &Leader<'_>, work: &Work) -> Option<RequestError> {
+    let level = owner.router.feature_level();
+    let mut error = None;
+    // Without a limit on memory, nothing else would bound the records.
+    if work.has_low_limits
+        && level >= FeatureLevel::RELEASE_0_8
+        && owner.router.memory.total_bytes() < u64::MAX
+    {
+        error = leader
+            .propose(MessageCommand::RaiseRecordLimits, Bytes::new())
+            .await
+            .err();
+    }
+    if work.has_packable_jobs && level >= FeatureLevel::RELEASE_0_7 {
+        error = leader.pack_dormant(owner.dormant_policy()).await.err().or(error);
+    }
+    if work.has_records && owner.has_details() {
+        error = leader.pack_jobs().await.err().or(error);
+    }
+    error
 }
 
 /// Until an entry after `applied`, only retention can bring new work, and that need not be prompt.

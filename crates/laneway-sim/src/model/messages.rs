@@ -120,6 +120,8 @@ impl MessageModel {
             MessageCommand::PackJobs(_) => self.pack_jobs(),
             // Nobody can tell a dormant job from another.
             MessageCommand::PackDormant(_) => {}
+            // No history is long enough to reach either limit.
+            MessageCommand::RaiseRecordLimits => {}
             MessageCommand::Workflow(command) => reply = self.run_workflow(command),
             MessageCommand::Queue { queue, operation, .. } if self.must_wait(queue, &operation) => {
                 return MessageReply::Rejected(Rejection::KeyPending);

@@ -482,3 +482,18 @@ fn receive_of_retries_is_golden() {
     let stored = golden("receive-retries-entry-1.bin", &encode_entry(origin(), &entry));
     assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
 }
+
+#[test]
+fn raised_record_limits_are_golden() {
+    let entry = entry([MessageCommand::RaiseRecordLimits]);
+    let stored = golden("raised-limits-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+    let row = (
+        RowKey::Messages(MessageKey::RaisedLimits),
+        Row::Messages(MessageRow::RaisedLimits),
+    );
+    assert_eq!(
+        decode(&golden("raised-limits-row-1.bin", &encode(&row))).ok(),
+        Some(row)
+    );
+}

@@ -15,6 +15,7 @@ impl MessageTables {
     pub(crate) fn contains(&self, key: MessageKey) -> bool {
         match key {
             MessageKey::LaneCounter => self.lanes_created > 0,
+            MessageKey::RaisedLimits => self.has_raised_limits,
             MessageKey::Queue(id) => self.queues.contains_key(&id),
             MessageKey::Lane(id) => self.lanes.contains_key(&id),
             MessageKey::Page(page) => self.pages.contains_key(&page),
@@ -35,6 +36,7 @@ impl MessageTables {
     pub(crate) fn row(&self, key: MessageKey) -> Option<MessageRow> {
         self.contains(key).then(|| match key {
             MessageKey::LaneCounter => MessageRow::LaneCounter(self.lanes_created),
+            MessageKey::RaisedLimits => MessageRow::RaisedLimits,
             MessageKey::Queue(id) => MessageRow::Queue(Box::new(self.queues[&id].clone())),
             MessageKey::Lane(id) => MessageRow::Lane(Box::new(self.lanes[&id].clone())),
             MessageKey::Page(page) => MessageRow::Page(self.pages[&page].clone()),
@@ -132,6 +134,7 @@ impl MessageTables {
             {
                 self.workflows.insert(id, *row);
             }
+            (MessageKey::RaisedLimits, MessageRow::RaisedLimits) => self.has_raised_limits = true,
             (_, _) => return false,
         }
         true
@@ -176,6 +179,7 @@ impl MessageTables {
     pub(crate) fn remove(&mut self, key: MessageKey) {
         match key {
             MessageKey::LaneCounter => self.lanes_created = 0,
+            MessageKey::RaisedLimits => self.has_raised_limits = false,
             MessageKey::Queue(id) => drop(self.queues.remove(&id)),
             MessageKey::Lane(id) => drop(self.lanes.remove(&id)),
             MessageKey::Page(page) => drop(self.pages.remove(&page)),
@@ -211,6 +215,7 @@ impl MessageTables {
             };
         }
         let counter = Some(RowKey::Messages(MessageKey::LaneCounter));
+        let raised = Some(RowKey::Messages(MessageKey::RaisedLimits));
         counter
             .filter(|_| self.lanes_created > 0 && after < counter)
             .into_iter()
@@ -228,6 +233,7 @@ impl MessageTables {
             .chain(keys!(&self.workflows, MessageKey::Workflow))
             .chain(keys!(&self.packs, MessageKey::JobPack))
             .chain(keys!(&self.dormant, MessageKey::DormantPack))
+            .chain(raised.filter(|_| self.has_raised_limits && after < raised))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {

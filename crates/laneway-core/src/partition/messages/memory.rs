@@ -70,9 +70,11 @@ const STEP_BYTES: u64 = 256;
 impl WeighedKey for MessageKey {
     fn row_kind(self) -> RowKind {
         match self {
-            Self::LaneCounter | Self::Queue(_) | Self::ControlState(_) | Self::Source(_) => {
-                RowKind::Definitions
-            }
+            Self::LaneCounter
+            | Self::RaisedLimits
+            | Self::Queue(_)
+            | Self::ControlState(_)
+            | Self::Source(_) => RowKind::Definitions,
             Self::Lane(_) | Self::KeyRate(_) => RowKind::Lanes,
             Self::Page(_) | Self::Controls(_) => RowKind::Messages,
             Self::Acks(_) | Self::Reply(_) => RowKind::KeptResponses,
@@ -86,7 +88,7 @@ impl MessageTables {
     /// Every row is listed, so that a new one has to name its owner.
     pub(in crate::partition) fn weight(&self, key: MessageKey) -> Weight {
         match key {
-            MessageKey::LaneCounter => Weight::default(),
+            MessageKey::LaneCounter | MessageKey::RaisedLimits => Weight::default(),
             MessageKey::Queue(id) => {
                 let state = self.queues.get(&id);
                 Weight::unowned(state.map_or(0, |state| QUEUE_BYTES + content_bytes(state)))
@@ -273,6 +275,7 @@ impl MessageCommand {
         let operation = match self {
             Self::PutQueue(_)
             | Self::Trim
+            | Self::RaiseRecordLimits
             | Self::DeleteRecords(_)
             | Self::PackJobs(_)
             | Self::PackDormant(_) => {

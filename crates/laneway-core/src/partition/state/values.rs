@@ -150,13 +150,14 @@ impl StateTable {
     pub(in crate::partition) fn finish_load(
         &mut self,
         others: impl Iterator<Item = (Slot, Offset)>,
+        limit_factor: usize,
     ) -> Result<(), LoadError> {
         let misfit = |key| LoadError::Misfit {
             key: RowKey::State(key),
         };
         self.liveness.clear();
         for (&slot, state) in &self.slots {
-            if state.tail.0 - state.head.0 > SPAN_MAX {
+            if state.tail.0 - state.head.0 > SPAN_MAX * limit_factor as u64 {
                 return Err(misfit(StateKey::Slot(slot)));
             }
             let is_live = vec![false; index(state.tail, state.head)].into();

@@ -57,7 +57,12 @@ impl AtLeader<Router> for MeasureRoom {
     async fn run(self, router: &Router, group: PartitionId) -> Result<Room, RequestError> {
         let replicas = &*router.replicas;
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
-        let counts = leader.query(move |tables, _| (tables.counts(self.0).total(), tables.record_count()));
+        let counts = leader.query(move |tables, _| {
+            (
+                tables.counts(self.0).total(),
+                tables.record_count() / tables.limit_factor(),
+            )
+        });
         let (backlog, records) = counts.await?;
         let free = |used: u64, limit: u64| ALL.saturating_sub(used.saturating_mul(ALL) / limit.max(1));
         let dedup = leader.stores.dedup.stats();

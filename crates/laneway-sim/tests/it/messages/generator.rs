@@ -172,7 +172,8 @@ impl Generator {
             }
             1 => Operation::Purge,
             2..12 => return Some(self.configure(Queue::clone(&row))),
-            12..22 => return Some(MessageCommand::Trim),
+            12 => return Some(MessageCommand::RaiseRecordLimits),
+            13..22 => return Some(MessageCommand::Trim),
             22..26 => self.expire(&row)?,
             26..140 if index == DLQ && self.rng.random_ratio(3, 4) => return self.redrive(&row),
             26..55 => self.send(&row),

@@ -51,7 +51,7 @@ impl JobEnd {
 
 impl Engine<'_> {
     pub(crate) fn check_record_room(&self, added: usize) -> Result<(), Rejection> {
-        if added > 0 && self.tables.record_count() + added > RECORDS_MAX {
+        if added > 0 && self.tables.record_count() + added > RECORDS_MAX * self.tables.limit_factor() {
             return Err(Rejection::RecordsFull);
         }
         Ok(())

@@ -101,6 +101,12 @@ impl MessageTables {
         self.index.jobs.stored_bytes.get(project).copied().unwrap_or(0)
     }
 
+    /// Multiplies the limits on records, dormant jobs and their values. The raised limits take tens of
+    /// gigabytes in one partition.
+    pub fn limit_factor(&self) -> usize {
+        if self.has_raised_limits { 32 } else { 1 }
+    }
+
     pub fn record_count(&self) -> usize {
         self.records.len() + self.workflows.len()
     }

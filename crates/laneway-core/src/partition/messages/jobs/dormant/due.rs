@@ -36,7 +36,7 @@ impl MessageTables {
     pub fn dormant_due(&self, policy: DormantPolicy, now: WallTime) -> DormantDue {
         let index = &self.index.jobs.dormant;
         let mut due = DormantDue::default();
-        if index.jobs >= DORMANT_JOBS_MAX {
+        if index.jobs >= DORMANT_JOBS_MAX * self.limit_factor() {
             return due;
         }
         let spans: Box<dyn Iterator<Item = &Position>> = if policy.is_eager {

@@ -317,3 +317,25 @@ fn sleeping_jobs_count_as_deliveries_and_return_as_retries() {
     assert!(driver.machine.has_retry_due(SOURCE, first.lane, None));
     driver.check_values();
 }
+
+#[test]
+fn raised_limits_admit_more_records_also_after_a_restart() {
+    let admits = |machine: &mut PartitionMachine| {
+        machine
+            .message_engine()
+            .check_record_room(RECORDS_MAX + 1)
+            .is_ok()
+    };
+    let mut driver = Driver::new(QueueType::Standard);
+    assert!(!admits(&mut driver.machine));
+    driver.apply(MessageCommand::RaiseRecordLimits);
+    assert!(admits(&mut driver.machine));
+
+    let mut loaded = empty_machine();
+    for key in driver.tables().keys_after(None) {
+        if let crate::rows::RowKey::Messages(key) = key {
+            assert!(loaded.tables.messages.put(key, driver.tables().row(key).unwrap()));
+        }
+    }
+    assert!(admits(&mut loaded));
+}
