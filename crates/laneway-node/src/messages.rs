@@ -104,6 +104,7 @@ pub struct Messages {
     redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
     parked: Arc<workflows::list::Parked>,
+    held_back: Arc<controls::held_back::ByPartition>,
     names: Arc<jobs::names::Names>,
     turns: Arc<parking_lot::Mutex<sticky::Turns>>,
     pub(crate) traffic: Arc<traffic::Traffic>,
@@ -135,6 +136,7 @@ impl Messages {
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
             parked: Arc::default(),
+            held_back: Arc::default(),
             names: Arc::default(),
             turns: Arc::default(),
             traffic: Arc::default(),
@@ -148,7 +150,7 @@ impl Messages {
             Box::pin(upkeep::round(owner, partition))
         });
         runner.on_partition_leaders(Task::ScheduledMessages, replicas, self, |owner, partition| {
-            Box::pin(controls::scheduled::round(&owner.replicas, partition))
+            Box::pin(controls::scheduled::round(owner, partition))
         });
         runner.spawn(Task::Redrives, self, Self::coordinate_redrives);
         let context = (self.clone(), access.clone());

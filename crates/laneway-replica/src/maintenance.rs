@@ -315,6 +315,9 @@ impl Maintainer {
             for partition in &partitions {
                 partition.is_at_level_6.fetch_or(is_at_6, Ordering::Relaxed);
                 partition.is_at_level_7.fetch_or(is_at_7, Ordering::Relaxed);
+                partition
+                    .is_disk_low
+                    .store(self.work.disk.is_low(), Ordering::Relaxed);
                 partition.cast(Msg::Custom(PartitionMsg::Retain));
             }
             self.purge_deferred().await;

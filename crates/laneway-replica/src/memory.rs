@@ -6,6 +6,8 @@
 
 mod fullness;
 mod plan;
+#[doc(hidden)]
+pub mod policy;
 mod queue;
 pub(crate) mod shares;
 pub(crate) mod usage;

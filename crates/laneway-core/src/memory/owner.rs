@@ -33,9 +33,12 @@ pub enum Stage {
     Waiting,
     /// Jobs that run, sleep or await a retry, and the failures of messages.
     Started,
+    /// Jobs that have slept, and hold a signal that no worker has received yet.
+    Woken,
     Dead,
     /// Finished jobs whose records can still move to disk.
     Packable,
+    /// Also remembered acks.
     Finished,
 }
 

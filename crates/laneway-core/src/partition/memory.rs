@@ -187,7 +187,7 @@ impl PartitionMachine {
         });
         let own = self.memory_by_owner().get(&Owner::Queue(queue));
         let of_rows = own.map_or(0, |bytes| {
-            bytes[Stage::Started as usize] + bytes[Stage::Dead as usize]
+            bytes[Stage::Started as usize] + bytes[Stage::Woken as usize] + bytes[Stage::Dead as usize]
         });
         of_lanes + of_rows + self.messages().delivery_bytes(queue)
     }

@@ -214,7 +214,7 @@ impl DeadLetters {
     /// Whether replayed messages get the rows by which their ids find them.
     async fn may_index_ids(&self, leader: &Leader<'_>) -> Result<bool, RequestError> {
         Ok(self.lanes.router.feature_level() >= FeatureLevel::RELEASE_0_4
-            && !leader.replicas.memory().is_short()
+            && !leader.fullness().is_short()
             && leader.query(|tables, _| tables.control_rows()).await? < INDEXED_REPLAYS_MAX)
     }
 

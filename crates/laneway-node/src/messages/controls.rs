@@ -1,6 +1,7 @@
 //! Job controls: priorities, unique keys, later delivery, and limits on rate and concurrency.
 
 pub(crate) mod dispatch;
+pub(crate) mod held_back;
 pub(crate) mod held_clock;
 pub(crate) mod request;
 pub(crate) mod scheduled;

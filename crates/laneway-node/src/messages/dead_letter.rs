@@ -53,7 +53,7 @@ impl Leader<'_> {
         let Some((target, source, has_room, due)) = due.await? else {
             return Ok(false);
         };
-        let has_room = has_room && !self.replicas.memory().is_short();
+        let has_room = has_room && !self.fullness().is_short();
         let positions: Vec<_> = due.iter().map(|(position, ..)| *position).collect();
         let stored = self.read_dying(queue, positions, MOVE_BYTES_MAX).await?;
         let (mut messages, mut blob, mut spans) = (Vec::new(), Vec::new(), Vec::new());

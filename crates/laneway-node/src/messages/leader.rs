@@ -13,6 +13,7 @@ use laneway_core::reply::Reply;
 use laneway_core::time::Stamps;
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;
+use laneway_replica::memory::policy::Fullness;
 use laneway_replica::partition::{Ask, PartitionHandle, Stores};
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,10 @@ impl<'a> Leader<'a> {
     /// Whether the partition has yet to copy the queue's creation.
     pub(super) fn is_new(&self, queue: QueueId) -> bool {
         *self.partition.catalog_version.borrow() < queue.0
+    }
+
+    pub(crate) fn fullness(&self) -> Fullness {
+        self.replicas.fullness(self.partition)
     }
 
     /// Reads the tables and the current time, without confirming leadership.

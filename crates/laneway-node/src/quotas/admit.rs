@@ -87,7 +87,7 @@ impl Quotas {
             && memory.free_bytes(MemoryKind::Catalog) < NEW_QUEUE_BYTES
             && items.iter().any(|item| !self.has_lane_queue(&item.queue))
         {
-            memory.admit_definition(MemoryKind::Catalog, Growth::New(NEW_QUEUE_BYTES))?;
+            memory.admit_definition(MemoryKind::Catalog, Growth::New(NEW_QUEUE_BYTES), None)?;
         }
         let payloads: u64 = items.iter().map(|item| item.payload.len() as u64).sum();
         self.admit_lanes(items, payloads + state_bytes).await

@@ -10,6 +10,7 @@ use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::{Growth, RowKind};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use laneway_replica::memory::policy::Level;
 use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -29,10 +30,6 @@ const WARN_EVERY: Duration = Duration::from_secs(600);
 
 const QUEUES_LOGGED_MAX: usize = 10;
 
-/// A node counts as full from this share of its limit on, because a large write is rejected before the limit
-/// is reached.
-const FULL_PERCENT: u64 = 95;
-
 /// A partition that is busy for longer is left out of an estimate, so that it does not delay the catalog.
 const ESTIMATE_WAIT: Duration = Duration::from_millis(200);
 
@@ -50,6 +47,7 @@ impl Router {
         let mut warned_retry_only: Option<Instant> = None;
         loop {
             sleep(until_tick(&*self.replicas.clock, REPORT_EVERY)).await;
+            let fullness = self.memory.fullness(None);
             if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
                 && let Some(full) = self.full_memory()
             {
@@ -64,7 +62,7 @@ impl Router {
                 warned = Some(Instant::now());
             }
             if warned_retry_only.is_none_or(|at| at.elapsed() >= WARN_EVERY)
-                && self.memory.is_short()
+                && fullness.is_short()
                 && !self.replicas.retry_only_queues().is_empty()
             {
                 tracing::warn!(
@@ -73,7 +71,7 @@ impl Router {
                 );
                 warned_retry_only = Some(Instant::now());
             }
-            if self.peers.is_some() && self.memory.free_bytes(MemoryKind::Partitions) == 0 {
+            if self.peers.is_some() && fullness.level >= Level::Full {
                 self.stop_leaders().await;
             }
         }
@@ -86,7 +84,7 @@ impl Router {
             return;
         }
         let is_overfull = self.memory.is_overfull() && level >= FeatureLevel::RELEASE_0_5;
-        let excess_percent = self.memory.excess_percent();
+        let excess_percent = self.memory.fullness(None).excess_percent;
         let report = |group| async move {
             let now = Instant::now();
             if level >= FeatureLevel::RELEASE_0_7 {
@@ -132,7 +130,7 @@ impl Router {
     /// What fills this node's memory for stored state, if that is full.
     pub(crate) fn full_memory(&self) -> Option<FullMemory> {
         let (stored_bytes, stored_bytes_max) = (self.memory.stored_bytes(), self.memory.stored_bytes_max());
-        if stored_bytes < stored_bytes_max / 100 * FULL_PERCENT {
+        if self.memory.fullness(None).level < Level::Warning {
             return None;
         }
         let kinds = RowKind::ALL
@@ -235,7 +233,11 @@ pub(super) async fn admit_copies(
     if matches!(command, CatalogCommand::Messages(_)) && growth.is_new() {
         // Nothing is charged for deferred copies yet, so a new queue must leave room for them.
         let all = growth.with_bytes(bytes + growth.bytes() * deferred_copies(replicas));
-        drop(replicas.memory().admit_definition(MemoryKind::Partitions, all)?);
+        drop(
+            replicas
+                .memory()
+                .admit_definition(MemoryKind::Partitions, all, None)?,
+        );
     }
     if let Some(queue) = grouped {
         let mut looks = Vec::with_capacity(partitions.len());
@@ -247,7 +249,7 @@ pub(super) async fn admit_copies(
     }
     replicas
         .memory()
-        .admit_definition(MemoryKind::Partitions, growth.with_bytes(bytes))
+        .admit_definition(MemoryKind::Partitions, growth.with_bytes(bytes), None)
 }
 
 /// How many copies of new queues this node's partitions have deferred.

@@ -63,7 +63,7 @@ impl Replica for RunningCatalog {
 
     fn on_request(&mut self, command: CatalogCommand, caller: Caller<Self>) {
         let growth = self.handle.machine().growth(&command);
-        let admitted = self.driver.admit_definition(growth);
+        let admitted = self.driver.admit(growth);
         self.driver.enqueue_within_memory(command, caller, admitted);
     }
 

@@ -9,23 +9,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Caller, Driver, Handle, Replica};
-use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::error::RequestError;
+use crate::memory::policy::{Fullness, Report};
 use crate::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 
 /// How long a follower's report counts. It repeats the report for as long as it is full.
 const REPORT_LASTS: Duration = Duration::from_secs(2);
-
-/// [`Pressure::High`] begins at this share of the limit of stored state, so that other queues keep some room.
-const HIGH_PERCENT: u64 = 90;
-
-/// How full the memory is, on this node or on a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pressure {
-    Low,
-    High,
-    /// Stored state exceeds its limit and the reserve.
-    Critical,
-}
 
 /// What one replica has in the account. Dropping the replica frees it.
 #[derive(Debug)]
@@ -53,7 +42,7 @@ impl ReplicaMemory {
     /// so a node that has many of those copies one row for each MiB of its total.
     pub(super) fn rows_to_copy_max(&self) -> usize {
         let account = &self.account;
-        if account.stored_bytes_of(RowKind::Messages) <= account.reserve() {
+        if account.stored_bytes_of(RowKind::Messages) <= account.capacity().reserve(Growth::Urgent(0)) {
             return usize::MAX;
         }
         usize::try_from(account.total_bytes() >> 20).unwrap_or(usize::MAX)
@@ -62,31 +51,19 @@ impl ReplicaMemory {
 
 /// The fullest follower that has lately reported a lack of memory.
 #[derive(Debug, Default)]
-pub(crate) struct FullReplica(Mutex<Option<Report>>);
-
-#[derive(Clone, Copy, Debug)]
-struct Report {
-    node: u16,
-    excess_percent: u64,
-    at: Instant,
-}
+pub(crate) struct FullReplica(Mutex<Option<(Report, Instant)>>);
 
 impl FullReplica {
-    pub(crate) fn note(&self, node: u16, excess_percent: u64) {
-        if self
-            .report()
-            .is_none_or(|old| old.node == node || old.excess_percent <= excess_percent)
-        {
-            *self.0.lock() = Some(Report {
-                node,
-                excess_percent,
-                at: Instant::now(),
-            });
+    pub(crate) fn note(&self, new: Report) {
+        let is_replaced = |old: Report| old.node == new.node || old.excess_percent <= new.excess_percent;
+        if self.report().is_none_or(is_replaced) {
+            *self.0.lock() = Some((new, Instant::now()));
         }
     }
 
-    fn report(&self) -> Option<Report> {
-        self.0.lock().filter(|report| report.at.elapsed() < REPORT_LASTS)
+    pub(crate) fn report(&self) -> Option<Report> {
+        let (report, at) = (*self.0.lock())?;
+        (at.elapsed() < REPORT_LASTS).then_some(report)
     }
 }
 
@@ -115,76 +92,23 @@ impl<R: Replica> Driver<R> {
         }
     }
 
-    /// Whether this node or a follower may be rejecting requests for lack of memory.
-    pub(crate) fn is_memory_short(&self) -> bool {
-        self.memory.account.is_short() || self.full_replica().is_some()
-    }
-
-    pub(crate) fn memory_pressure(&self) -> Pressure {
-        let account = &self.memory.account;
-        let stored = account.stored_bytes();
-        let limit = account.stored_bytes_max();
-        if stored < limit / 100 * HIGH_PERCENT && self.full_replica().is_none() {
-            Pressure::Low
-        } else if stored <= limit + account.reserve() && self.overfull_replica().is_none() {
-            Pressure::High
-        } else {
-            Pressure::Critical
-        }
+    pub(crate) fn fullness(&self) -> Fullness {
+        self.memory.account.fullness(self.full_replica())
     }
 
     /// Charges data that a request can do without. Returns `None` if that would leave memory short.
     pub(crate) fn admit_optional(&self, bytes: u64) -> Option<MemoryCharge> {
         let charge = self.memory.account.charge(self.memory.kind, bytes);
-        (!self.is_memory_short()).then_some(charge)
-    }
-
-    /// [`MemoryAccount::excess_percent`] of this node or of a follower, whichever is higher.
-    pub(crate) fn excess_percent(&self) -> u64 {
-        let reported = self.full_replica().map_or(0, |report| report.excess_percent);
-        self.memory.account.excess_percent().max(reported)
-    }
-
-    /// Admits what [`Self::admit`] has rejected with `error`, if its owner with `owned_bytes` stays within
-    /// its share.
-    pub(crate) fn admit_to_share(&self, growth: Growth, owned_bytes: u64, error: RequestError) -> Admitted {
-        let share = self.memory.account.share(self.excess_percent());
-        share
-            .filter(|share| owned_bytes + growth.bytes() <= *share)
-            .ok_or(error)?;
-        self.admit(Growth::Draining(growth.bytes()))
-    }
-
-    /// Like [`MemoryAccount::admit_definition`], with the followers' reports.
-    pub(crate) fn admit_definition(&self, growth: Growth) -> Admitted {
-        let owned = self.memory.account.stored_bytes_of(RowKind::Definitions);
-        self.admit(growth)
-            .or_else(|error| self.admit_to_share(growth, owned, error))
+        (!self.fullness().is_short()).then_some(charge)
     }
 
     /// Applies the limit for the kind of growth: requests that also free memory may use a reserve.
     pub(crate) fn admit(&self, growth: Growth) -> Admitted {
-        let full_node = match growth {
-            Growth::None | Growth::Urgent(_) => None,
-            Growth::Draining(_) | Growth::Temporary(_) => self.overfull_replica(),
-            Growth::New(_) => self.full_replica(),
-        };
-        if let Some(Report { node, .. }) = full_node {
-            let message = format!(
-                "the memory for stored state is full on node {node}, which holds a replica: {}; or raise memory_bytes_max there",
-                self.memory.account.advice()
-            );
-            return Err(RequestError::of(
-                ErrorClass::Overloaded,
-                ErrorCode::LimitReached,
-                message,
-            ));
+        let ReplicaMemory { account, kind, .. } = &self.memory;
+        match kind {
+            MemoryKind::Catalog => account.admit_definition(*kind, growth, self.full_replica()),
+            _ => account.admit_replicated(*kind, growth, self.full_replica()),
         }
-        self.memory.account.admit(self.memory.kind, growth)
-    }
-
-    fn overfull_replica(&self) -> Option<Report> {
-        self.full_replica().filter(|report| report.excess_percent >= 100)
     }
 
     fn full_replica(&self) -> Option<Report> {

@@ -1,47 +1,73 @@
-//! How full stored state is, and what it still admits.
+//! Admits new stored state by the rules of `policy.rs`.
 
-use laneway_core::internal::Growth;
+use laneway_core::internal::{Growth, RowKind};
 
+use super::policy::{Capacity, Fullness, Level, Report};
 use super::{MemoryAccount, MemoryCharge, MemoryKind};
-use crate::error::RequestError;
+use crate::error::{ErrorClass, ErrorCode, RequestError};
 
-/// The reserve is this fraction of the total.
-const RESERVE_DIVISOR: u64 = 16;
-
-/// Memory is short when less than this fraction of the total is left for stored state.
-const SHORT_DIVISOR: u64 = 8;
+type Admitted = Result<Option<MemoryCharge>, RequestError>;
 
 impl MemoryAccount {
+    pub(crate) fn capacity(&self) -> Capacity {
+        Capacity {
+            total: self.total_bytes(),
+            limit: self.stored_bytes_max(),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn fullness(&self, follower: Option<Report>) -> Fullness {
+        self.capacity().fullness(self.stored_bytes(), follower)
+    }
+
     /// Whether stored state is so far above its limit that not even [`Growth::Draining`] is admitted.
     pub fn is_overfull(&self) -> bool {
-        self.stored_bytes() >= self.stored_bytes_max() + self.draining_reserve()
-    }
-
-    /// Whether data that a request can do without should be left out.
-    #[doc(hidden)]
-    pub fn is_short(&self) -> bool {
-        self.free_bytes(MemoryKind::Partitions) < self.total_bytes() / SHORT_DIVISOR
-    }
-
-    /// How far [`Growth::Urgent`] may exceed the limit of stored state.
-    pub(crate) fn reserve(&self) -> u64 {
-        self.total_bytes() / RESERVE_DIVISOR
-    }
-
-    pub(super) fn draining_reserve(&self) -> u64 {
-        (self.total_bytes() - self.stored_bytes_max()) / 2
+        self.fullness(None).level == Level::Overfull
     }
 
     /// Charges what a command may add, until its replica has applied it and measured itself again.
     pub fn admit(&self, kind: MemoryKind, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
-        let reserve = match growth {
+        self.admit_replicated(kind, growth, None)
+    }
+
+    /// Like [`Self::admit`], and also rejects what the follower has no room for.
+    pub(crate) fn admit_replicated(
+        &self,
+        kind: MemoryKind,
+        growth: Growth,
+        follower: Option<Report>,
+    ) -> Admitted {
+        let objection = match growth {
             Growth::None => return Ok(None),
-            Growth::Draining(_) => self.draining_reserve(),
-            Growth::Urgent(_) => self.reserve(),
-            Growth::Temporary(_) => self.reserve() / 2,
-            Growth::New(_) => 0,
+            Growth::Urgent(_) => None,
+            Growth::Draining(_) | Growth::Temporary(_) => follower.filter(|it| it.excess_percent >= 100),
+            Growth::New(_) => follower,
         };
+        if let Some(Report { node, .. }) = objection {
+            let message = format!(
+                "the memory for stored state is full on node {node}, which holds a replica: {}; or raise memory_bytes_max there",
+                self.advice()
+            );
+            return Err(RequestError::of(
+                ErrorClass::Overloaded,
+                ErrorCode::LimitReached,
+                message,
+            ));
+        }
+        let reserve = self.capacity().reserve(growth);
         self.charge_within(kind, growth.bytes(), reserve).map(Some)
+    }
+
+    /// Like [`Self::admit`], for definitions. They have one share together.
+    #[doc(hidden)]
+    pub fn admit_definition(&self, kind: MemoryKind, growth: Growth, follower: Option<Report>) -> Admitted {
+        self.admit_replicated(kind, growth, follower).or_else(|error| {
+            let bytes = self.stored_bytes_of(RowKind::Definitions) + growth.bytes();
+            let share = self.fullness(follower).share(self.filling_bytes());
+            share.filter(|share| bytes <= *share).ok_or(error)?;
+            self.admit_replicated(kind, Growth::Draining(growth.bytes()), follower)
+        })
     }
 }
 

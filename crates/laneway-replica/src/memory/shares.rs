@@ -5,16 +5,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::{BytesByStage, Growth, Owner, RowKind};
+use laneway_core::internal::{BytesByStage, Owner};
 
-use super::{MemoryAccount, MemoryCharge, MemoryKind};
-use crate::error::RequestError;
+use super::MemoryAccount;
 
 /// The largest owners that together hold this fraction of stored state are the ones that fill the node.
 const FILLING_DIVISOR: u64 = 3;
-
-/// The excess at which every share is zero. The rest of the reserve is for transactions that ack.
-const SHARED_PERCENT: u64 = 80;
 
 /// The node's sums by owner.
 #[derive(Debug, Default)]
@@ -61,45 +57,18 @@ pub(crate) fn total(bytes: &BytesByStage) -> u64 {
 
 #[doc(hidden)]
 impl MemoryAccount {
-    /// How far stored state is above its limit, in percent of the reserve for draining. At most 100.
-    pub fn excess_percent(&self) -> u64 {
-        let excess = self.stored_bytes().saturating_sub(self.stored_bytes_max());
-        (excess.saturating_mul(100) / self.draining_reserve().max(1)).min(100)
-    }
-
     /// The queues that get no room above the limit.
     pub fn queues_over_share(&self) -> Vec<QueueId> {
-        let share = self.share(self.excess_percent()).unwrap_or(u64::MAX);
+        let share = self
+            .fullness(None)
+            .share(self.filling_bytes())
+            .unwrap_or(u64::MAX);
         let owners = self.0.owners.lock();
         let queues = owners.bytes.iter().filter_map(|(owner, bytes)| match owner {
             Owner::Queue(queue) if total(bytes) > share => Some(*queue),
             Owner::Queue(_) | Owner::Scope(_) => None,
         });
         queues.collect()
-    }
-
-    /// The same queues, but only while stored state is above its limit.
-    pub fn queues_beyond_limit(&self) -> Vec<QueueId> {
-        if self.stored_bytes() > self.stored_bytes_max() {
-            self.queues_over_share()
-        } else {
-            Vec::new()
-        }
-    }
-
-    /// Like [`Self::admit`], for definitions. They have one share together.
-    pub fn admit_definition(
-        &self,
-        kind: MemoryKind,
-        growth: Growth,
-    ) -> Result<Option<MemoryCharge>, RequestError> {
-        self.admit(kind, growth).or_else(|error| {
-            let bytes = self.stored_bytes_of(RowKind::Definitions) + growth.bytes();
-            self.share(self.excess_percent())
-                .filter(|share| bytes <= *share)
-                .ok_or(error)?;
-            self.admit(kind, Growth::Draining(growth.bytes()))
-        })
     }
 
     pub(crate) fn owned_bytes(&self, owner: Owner) -> BytesByStage {
@@ -112,19 +81,17 @@ impl MemoryAccount {
             .unwrap_or_default()
     }
 
-    /// The most that an owner may hold and still add data to a full node. It shrinks as the reserve fills, so
-    /// that a second large owner also leaves room. `None` if the node is full of something else.
-    pub(crate) fn share(&self, excess_percent: u64) -> Option<u64> {
-        let stored = self.stored_bytes();
-        let filling = self.0.owners.lock().smallest_within(stored / FILLING_DIVISOR)?;
-        let shrinking = stored / SHARED_PERCENT * SHARED_PERCENT.saturating_sub(excess_percent);
-        Some(filling.min(shrinking) / 2)
+    /// The size of the smallest owner that fills the node. `None` if the node is full of something else.
+    pub(crate) fn filling_bytes(&self) -> Option<u64> {
+        let part = self.stored_bytes() / FILLING_DIVISOR;
+        self.0.owners.lock().smallest_within(part)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memory::MemoryKind;
 
     #[test]
     fn share_is_half_of_an_owner_that_fills_the_node_and_shrinks_with_the_reserve() {
@@ -141,10 +108,12 @@ mod tests {
             let _stored = account.charge(MemoryKind::Partitions, 8_000);
             let owners = (0..).map(Owner::Scope);
             let part: Vec<_> = owners
-                .zip(totals.iter().map(|bytes| [*bytes, 0, 0, 0, 0]))
+                .zip(totals.iter().map(|bytes| [*bytes, 0, 0, 0, 0, 0]))
                 .collect();
             account.0.owners.lock().replace(&[], &part);
-            assert_eq!(account.share(excess_percent), share, "{totals:?}");
+            let mut fullness = account.fullness(None);
+            fullness.excess_percent = excess_percent;
+            assert_eq!(fullness.share(account.filling_bytes()), share, "{totals:?}");
             account.0.owners.lock().replace(&part, &[]);
             assert!(account.0.owners.lock().bytes.is_empty());
         }

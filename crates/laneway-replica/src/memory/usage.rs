@@ -7,6 +7,7 @@ use laneway_core::ids::QueueId;
 use laneway_core::internal::{BytesByKind, BytesByStage, Owner, RowKind};
 use parking_lot::Mutex;
 
+use super::policy;
 use super::shares::total;
 use super::{MemoryAccount, MemoryKind};
 
@@ -83,11 +84,6 @@ impl PartitionUsage {
         sums.extend((sum > 0).then_some((queue, sum)));
         sum
     }
-
-    /// The number of queues whose deliveries take memory on the node.
-    pub(crate) fn queues_on_node(&self) -> u64 {
-        self.account.0.usage.by_queue.lock().len() as u64
-    }
 }
 
 impl Drop for PartitionUsage {
@@ -102,6 +98,17 @@ impl Drop for PartitionUsage {
 
 #[doc(hidden)]
 impl MemoryAccount {
+    /// Leaves out the deliveries and the disk, which only a partition knows.
+    pub fn usage_of(&self, owner: Option<Owner>) -> policy::Usage {
+        policy::Usage {
+            owned: owner.map(|owner| self.owned_bytes(owner)).unwrap_or_default(),
+            filling: self.filling_bytes(),
+            delivering_queues: self.0.usage.by_queue.lock().len() as u64,
+            response_bytes: self.stored_bytes_of(RowKind::KeptResponses),
+            ..policy::Usage::default()
+        }
+    }
+
     pub fn stored_bytes_of(&self, kind: RowKind) -> u64 {
         let mut bytes = self.0.usage.by_kind[kind as usize].load(Ordering::Relaxed);
         if kind == RowKind::Definitions {

@@ -170,6 +170,7 @@ pub struct PartitionHandle {
     /// The feature level allows the commands of release 0.7. It is never cleared.
     #[doc(hidden)]
     pub is_at_level_7: AtomicBool,
+    pub(crate) is_disk_low: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
     /// The messages that retention last deleted from a message queue. The proposer takes the number.
     #[doc(hidden)]
@@ -215,6 +216,7 @@ impl PartitionHandle {
             occupancy: Occupancy::default(),
             is_at_level_6: AtomicBool::new(false),
             is_at_level_7: AtomicBool::new(false),
+            is_disk_low: AtomicBool::new(false),
             last_expired: AtomicU64::new(0),
             dormant_lanes: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),

@@ -10,39 +10,21 @@ use std::sync::atomic::Ordering;
 
 use laneway_core::command::{Claim, Command};
 use laneway_core::ids::{LaneId, QueueId};
+use laneway_core::internal::Owner;
 use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::{Owner, RowKind, Stage};
 use laneway_core::messages::Operation;
 use laneway_core::partition::PartitionMachine;
 use tokio::time::Instant;
 
 use super::oldest::receive_parts;
-use super::probes::{Pace, Probes, acked_queues};
+use super::probes::{Probes, acked_queues};
 use super::{ClaimAsk, Running};
-use crate::driver::memory::Pressure;
 use crate::memory::MemoryAccount;
-use crate::memory::shares::total;
+use crate::memory::policy::{Deliveries, Fullness, Level, Usage};
 use crate::memory::usage::PartitionUsage;
 
-/// Under high pressure, one queue's deliveries may take this fraction of stored state.
-const HIGH_DIVISOR: u64 = 4;
-
-/// Under critical pressure, the queues divide this fraction of stored state among them.
-const CRITICAL_DIVISOR: u64 = 32;
-
-/// The pressure on a queue that fills the node is critical from this excess on, so that most of the reserve
-/// is left for the others.
-const FILLING_CRITICAL_PERCENT: u64 = 25;
-
-/// From this excess on, probes may add only another `1 / PROBE_ROOM_DIVISOR` of stored state.
-const TIGHT_PERCENT: u64 = 50;
+/// From [`Level::Tight`] on, probes may add only this fraction of stored state.
 const PROBE_ROOM_DIVISOR: u64 = 256;
-
-/// The probes per second and partition of a queue that finishes work faster than its memory is freed.
-const SLOW_PER_SECOND: u32 = 16;
-
-/// From this excess on it gets only one, because even the slow rate can use up a small node's reserve.
-const SLOWEST_PERCENT: u64 = 60;
 
 /// The lanes that one review looks at, over all queues.
 const SCAN_LANES_MAX: usize = 16_384;
@@ -85,15 +67,15 @@ impl Running {
     /// Runs every second. It notices what other partitions added or freed, and finds the due retries.
     pub(super) fn review_backpressure(&mut self) {
         self.backpressure.usage.set_owners(self.machine.memory_by_owner());
-        let pressure = self.driver.memory_pressure();
+        let fullness = self.driver.fullness();
         let mut queues: BTreeSet<_> = self.backpressure.usage.queues().collect();
         queues.extend(self.backpressure.retry_only.keys());
-        if pressure != Pressure::Low {
+        if fullness.level >= Level::High {
             queues.extend(self.machine.queue_ids());
             queues.extend(self.machine.messages().queues().map(|queue| queue.queue_id()));
         }
         for &queue in &queues {
-            self.update_retry_only(queue, pressure);
+            self.update_retry_only(queue, fullness);
         }
         for retries in self.backpressure.retry_only.values_mut() {
             retries.probes.tick(Instant::now());
@@ -109,74 +91,41 @@ impl Running {
         }
     }
 
-    pub(super) fn update_retry_only(&mut self, queue: QueueId, pressure: Pressure) {
-        let own = if pressure == Pressure::Low {
+    pub(super) fn update_retry_only(&mut self, queue: QueueId, fullness: Fullness) {
+        let own = if fullness.level < Level::High {
             0
         } else {
             self.machine.delivery_bytes(queue)
         };
         let bytes = self.backpressure.usage.set_queue(queue, own);
-        let Some(per_second) = self.probe_rate(queue, bytes, pressure) else {
+        let usage = Usage {
+            delivery_bytes: bytes,
+            is_disk_low: self.handle.is_disk_low.load(Ordering::Relaxed),
+            ..self.context.memory.usage_of(Some(Owner::Queue(queue)))
+        };
+        let deliveries = fullness.allowance(&usage).deliveries;
+        if deliveries == Deliveries::Unlimited {
             if self.backpressure.retry_only.remove(&queue).is_some() {
                 self.touch_queue(queue);
             }
             return;
-        };
+        }
         let bytes_max = bytes + self.context.memory.stored_bytes() / PROBE_ROOM_DIVISOR;
-        let pace = |bytes_max| Pace {
-            per_second,
-            has_room: bytes < bytes_max,
-        };
-        let retries = self
-            .backpressure
-            .retry_only
-            .entry(queue)
-            .or_insert_with(|| Retries {
-                probes: Probes::new(pace(bytes_max), Instant::now()),
-                bytes_max,
-                lanes: Vec::new(),
-                next: None,
-            });
-        if self.driver.excess_percent() < TIGHT_PERCENT {
+        let entry = self.backpressure.retry_only.entry(queue);
+        let retries = entry.or_insert_with(|| Retries {
+            probes: Probes::new(Instant::now()),
+            bytes_max,
+            lanes: Vec::new(),
+            next: None,
+        });
+        if fullness.level < Level::Tight {
             retries.bytes_max = bytes_max;
         }
-        retries.probes.pace = pace(retries.bytes_max);
-    }
-
-    /// The most probes per second of a queue whose deliveries take `bytes`, or `None` if it delivers freely.
-    /// Fractions are of what is stored and not of the limit, because the full node may be a smaller follower.
-    fn probe_rate(&self, queue: QueueId, bytes: u64, pressure: Pressure) -> Option<u32> {
-        if pressure == Pressure::Low {
-            return None;
-        }
-        let account = &self.context.memory;
-        let stored = account.stored_bytes();
-        // Successful acks leave responses, which belong to no queue and expire by themselves.
-        let responses = account.stored_bytes_of(RowKind::KeptResponses);
-        if pressure == Pressure::Critical && responses > stored / HIGH_DIVISOR {
-            return Some(0);
-        }
-        let excess = self.driver.excess_percent();
-        let owned = account.owned_bytes(Owner::Queue(queue));
-        let fills_node =
-            excess >= FILLING_CRITICAL_PERCENT && account.share(0).is_some_and(|share| total(&owned) > share);
-        // Once the whole reserve is used, draining slowly would protect nobody.
-        if fills_node
-            && (TIGHT_PERCENT..100).contains(&excess)
-            && responses + owned[Stage::Packable as usize] > stored / CRITICAL_DIVISOR
-        {
-            return Some(if excess < SLOWEST_PERCENT {
-                SLOW_PER_SECOND
-            } else {
-                1
-            });
-        }
-        let bytes_max = if pressure == Pressure::Critical || fills_node {
-            stored / CRITICAL_DIVISOR / self.backpressure.usage.queues_on_node().max(1)
-        } else {
-            stored / HIGH_DIVISOR
+        retries.probes.per_ack = match deliveries {
+            Deliveries::TimedProbes => 0,
+            _ if bytes >= retries.bytes_max => 1,
+            _ => 2,
         };
-        (bytes > bytes_max).then_some(u32::MAX)
     }
 
     /// Call before applying `command`.

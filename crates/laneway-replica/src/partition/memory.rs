@@ -101,7 +101,7 @@ impl Running {
         if driver.is_serving()
             && driver.is_idle()
             && self.machine.has_kept_replies()
-            && driver.is_memory_short()
+            && driver.fullness().is_short()
         {
             self.propose_internal(Command::Tick);
         }

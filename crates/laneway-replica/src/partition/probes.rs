@@ -19,30 +19,21 @@ const INTERVAL_DIVISOR: u32 = 8;
 /// The most probes that a queue saves up in one partition.
 const SAVED_MAX: u32 = 100;
 
-/// What the memory allows a queue's probes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
-    pub(super) per_second: u32,
-    /// Without room, an ack only replaces its own probe and the interval has no upper limit. So failures
-    /// add next to nothing, and yet the queue never stops for good.
-    pub(super) has_room: bool,
-}
-
 #[derive(Debug)]
 pub(super) struct Probes {
-    pub(super) pace: Pace,
+    /// The probes that an ack earns. Below two, the interval also has no upper limit. So failures add next to
+    /// nothing, and yet the queue never stops for good.
+    pub(super) per_ack: u32,
     saved: u32,
-    used_this_second: u32,
     last_ack: Instant,
     last_timed: Instant,
 }
 
 impl Probes {
-    pub(super) fn new(pace: Pace, now: Instant) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self {
-            pace,
+            per_ack: 0,
             saved: 0,
-            used_this_second: 0,
             last_ack: now,
             last_timed: now,
         }
@@ -50,27 +41,24 @@ impl Probes {
 
     pub(super) fn available(&self) -> u32 {
         self.saved
-            .min(self.pace.per_second.saturating_sub(self.used_this_second))
     }
 
     /// Uses up to `wanted` probes, and returns their number.
     pub(super) fn take(&mut self, wanted: u32) -> u32 {
         let count = wanted.min(self.available());
         self.saved -= count;
-        self.used_this_second += count;
         count
     }
 
     pub(super) fn on_ack(&mut self, now: Instant) {
-        self.saved = SAVED_MAX.min(self.saved + 1 + u32::from(self.pace.has_room));
+        self.saved = SAVED_MAX.min(self.saved + self.per_ack);
         self.last_ack = now;
     }
 
     /// Call it every second.
     pub(super) fn tick(&mut self, now: Instant) {
-        self.used_this_second = 0;
         let mut interval = INTERVAL_MIN.max((now - self.last_ack) / INTERVAL_DIVISOR);
-        if self.pace.has_room {
+        if self.per_ack > 1 {
             interval = interval.min(INTERVAL_MAX);
         }
         let is_in_use = self.saved == 0 || self.last_ack > self.last_timed;
@@ -136,15 +124,10 @@ mod tests {
     use super::*;
 
     /// The probes of a consumer that acks none for this long.
-    fn failed_probes(has_room: bool, seconds: u64) -> u32 {
+    fn failed_probes(per_ack: u32, seconds: u64) -> u32 {
         let start = Instant::now();
-        let mut probes = Probes::new(
-            Pace {
-                per_second: u32::MAX,
-                has_room,
-            },
-            start,
-        );
+        let mut probes = Probes::new(start);
+        probes.per_ack = per_ack;
         let taken = (1..=seconds).map(|second| {
             probes.tick(start + Duration::from_secs(second));
             probes.take(100)
@@ -154,22 +137,18 @@ mod tests {
 
     #[test]
     fn failing_probes_become_rare_but_never_end() {
-        assert_eq!(failed_probes(true, 60), 6);
-        assert_eq!(failed_probes(true, 7_200) - failed_probes(true, 3_600), 12);
-        let second_day = failed_probes(false, 2 * 86_400) - failed_probes(false, 86_400);
+        assert_eq!(failed_probes(2, 60), 6);
+        assert_eq!(failed_probes(2, 7_200) - failed_probes(2, 3_600), 12);
+        let second_day = failed_probes(1, 2 * 86_400) - failed_probes(1, 86_400);
         assert!((5..=6).contains(&second_day), "{second_day}");
     }
 
     #[test]
-    fn acks_earn_probes_within_the_pace() {
-        for (has_room, per_second, acks, earned) in [
-            (true, 999, 3, 6),
-            (false, 999, 3, 3),
-            (true, 4, 3, 4),
-            (true, 999, 80, 100),
-        ] {
+    fn acks_earn_probes_up_to_a_limit() {
+        for (per_ack, acks, earned) in [(2, 3, 6), (1, 3, 3), (0, 3, 0), (2, 80, 100)] {
             let now = Instant::now();
-            let mut probes = Probes::new(Pace { per_second, has_room }, now);
+            let mut probes = Probes::new(now);
+            probes.per_ack = per_ack;
             (0..acks).for_each(|_| probes.on_ack(now));
             assert_eq!([probes.take(999), probes.take(999)], [earned, 0]);
         }

@@ -14,7 +14,7 @@ use laneway_core::reply::Effect;
 
 use super::ends::key_id;
 use super::{Running, occupancy};
-use crate::driver::memory::Pressure;
+use crate::memory::policy::Level;
 use crate::ready::{Consumer, ReadyKey, ReadySink};
 
 /// The leader announces a commit at once if it brings work for long polls on other nodes. Above this count
@@ -213,11 +213,11 @@ impl Running {
     pub(super) fn publish_ready(&mut self) -> bool {
         let raised = std::mem::take(&mut self.ready.raised);
         self.ready.touched.extend(raised.iter().cloned());
-        let pressure = self.driver.memory_pressure();
-        if pressure != Pressure::Low {
+        let fullness = self.driver.fullness();
+        if fullness.level >= Level::High {
             let queues: BTreeSet<_> = self.ready.touched.iter().map(|key| key.queue).collect();
             for queue in queues {
-                self.update_retry_only(queue, pressure);
+                self.update_retry_only(queue, fullness);
             }
         }
         let mut should_announce = std::mem::take(&mut self.ready.has_unseen_end);

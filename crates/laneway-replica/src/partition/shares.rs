@@ -3,14 +3,16 @@
 
 use laneway_core::command::{Ack, AckStatus, Command};
 use laneway_core::ids::QueueId;
-use laneway_core::internal::Owner;
+use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::state::{Action, Key, Kind};
 use laneway_core::internal::workflows::WorkflowCommand;
-use laneway_core::messages::MessageCommand;
+use laneway_core::internal::{Growth, Owner};
+use laneway_core::messages::{MessageCommand, Operation};
 
 use super::state::Request;
 use super::{Ask, Running};
 use crate::driver::memory::Admitted;
+use crate::memory::MemoryKind;
 use crate::memory::shares::total;
 
 /// What a request adds data to.
@@ -43,15 +45,31 @@ impl Running {
                 .map(Target::Queue)
                 .chain(self.state_targets(request));
             let largest = targets.max_by_key(owned);
-            let bytes = largest.as_ref().map_or(0, owned);
-            let share = account.share(self.driver.excess_percent());
-            if let Some(target) = largest
-                && share.is_some_and(|share| share > 0 && bytes + growth.bytes() > share)
-            {
+            let usage = account.usage_of(largest.map(Target::owner));
+            let allowance = self.driver.fullness().allowance(&usage);
+            if allowance.may_wake && self.wakes_sleeper(&request.ask) {
+                return Ok(Some(account.charge(MemoryKind::Partitions, growth.bytes())));
+            }
+            if allowance.share >= Some(total(&usage.owned) + growth.bytes()) {
+                return self.driver.admit(Growth::Draining(growth.bytes()));
+            }
+            if let Some(target) = largest.filter(|_| allowance.share > Some(0)) {
                 error.message = format!("{}, and {}", self.describe_excess(target), error.message);
             }
-            self.driver.admit_to_share(growth, bytes, error)
+            Err(error)
         })
+    }
+
+    /// A job that has never slept may wait behind a backlog, so its wake would not let anything end.
+    fn wakes_sleeper(&self, ask: &Ask) -> bool {
+        if let Ask::Command(Command::Messages(MessageCommand::Queue { operation, .. }), _) = ask
+            && let Operation::Control(ControlOp::Wake(id, _)) = operation
+        {
+            // The wake of a job that has ended and is packed adds no record.
+            let job = self.machine.messages().stored_job(*id);
+            return job.is_none_or(|job| job.sleep_state().sleeps > 0);
+        }
+        false
     }
 
     /// `None` for data that has no share, such as a stack trace.
@@ -103,14 +121,15 @@ impl Running {
     /// Names only what the request itself has named, because any project may get this error.
     fn describe_excess(&self, target: Target<'_>) -> String {
         let bytes = self.context.memory.owned_bytes(target.owner());
-        let [waiting, started, dead, packable, finished] = bytes.map(|bytes| bytes >> 10);
+        let [waiting, started, woken, dead, packable, finished] = bytes.map(|bytes| bytes >> 10);
         match target {
             Target::Queue(id) => {
                 let name = self.machine.messages().queue(id).map(|queue| queue.name.as_str());
                 let name = name.or_else(|| self.machine.queue(id).map(|queue| queue.name.as_str()));
                 let subject = name.map_or_else(|| "the queue".to_owned(), |name| format!("queue {name:?}"));
                 format!(
-                    "{subject} has used its share of memory (waiting {waiting} KiB, running or retrying {started} KiB, dead {dead} KiB, finished {} KiB)",
+                    "{subject} has used its share of memory (waiting {waiting} KiB, running or retrying {} KiB, dead {dead} KiB, finished {} KiB)",
+                    started + woken,
                     packable + finished
                 )
             }

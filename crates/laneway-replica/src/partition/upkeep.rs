@@ -127,7 +127,7 @@ impl Running {
     }
 
     fn idle_seconds(&self) -> u64 {
-        if self.driver.is_memory_short() || self.packs_eagerly() {
+        if self.driver.fullness().is_short() || self.packs_eagerly() {
             0
         } else if self.machine.awake_lanes() > CROWDED_LANES {
             CROWDED_IDLE_SECONDS
@@ -141,7 +141,7 @@ impl Running {
     }
 
     fn needs_room(&self) -> bool {
-        self.machine.is_near_lane_limit() || self.driver.is_memory_short()
+        self.machine.is_near_lane_limit() || self.driver.fullness().is_short()
     }
 
     fn packs_eagerly(&self) -> bool {

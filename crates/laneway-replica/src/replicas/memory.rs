@@ -8,11 +8,18 @@ use laneway_core::ids::{PartitionId, QueueId};
 use super::Replicas;
 use crate::driver::Handle;
 use crate::memory::MemoryAccount;
+use crate::memory::policy::{Fullness, Report};
+use crate::partition::PartitionHandle;
 
 #[doc(hidden)]
 impl Replicas {
     pub fn memory(&self) -> &MemoryAccount {
         &self.context.memory
+    }
+
+    pub fn fullness(&self, partition: &PartitionHandle) -> Fullness {
+        let follower = partition.common().link.full_replica.report();
+        self.memory().fullness(follower)
     }
 
     /// The queues that deliver only retries in a partition that this node leads.
@@ -34,7 +41,7 @@ impl Replicas {
     }
 
     /// Makes the group reject new data for a short time, because its replica on `node` has no memory for it.
-    /// `excess_percent` is that node's [`MemoryAccount::excess_percent`].
+    /// `excess_percent` is that node's [`Fullness::excess_percent`].
     pub fn note_full_replica(&self, group: PartitionId, node: u16, excess_percent: u64) {
         let link = if group == PartitionId::CATALOG {
             &self.catalog.common().link
@@ -43,6 +50,10 @@ impl Replicas {
         } else {
             return;
         };
-        link.full_replica.note(node, excess_percent);
+        link.full_replica.note(Report {
+            node,
+            excess_percent,
+            filling: self.memory().filling_bytes(),
+        });
     }
 }

@@ -31,6 +31,29 @@ impl JobRecord {
     }
 }
 
+/// How soon a leader packs finished records.
+#[derive(Clone, Copy, Debug)]
+pub struct PackPolicy {
+    pub(crate) jobs_min: usize,
+    pub(crate) age_seconds: u64,
+}
+
+impl PackPolicy {
+    /// Whoever awaits a result reads it before it is packed.
+    pub const USUAL: Self = Self::new(64, 2);
+    pub const SMALL: Self = Self::new(24, 2);
+    pub const IMMEDIATE: Self = Self::new(24, 0);
+    /// In a smaller pack, a finished job and its ack would weigh about as much as a waiting job.
+    pub const SMALLEST: Self = Self::new(12, 0);
+
+    const fn new(jobs_min: usize, age_seconds: u64) -> Self {
+        Self {
+            jobs_min,
+            age_seconds,
+        }
+    }
+}
+
 /// Replaces records with a pack, if they are still the oldest of their slot, queue, end and `keep`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewPack {

@@ -237,7 +237,12 @@ impl JobRecord {
             + self.stored_attempts.as_ref().map_or(0, |_| ATTEMPT_BYTES)
             + self.sleep.as_ref().map_or(0, |_| SLEEP_BYTES)
             + self.member.map_or(0, |_| MEMBER_BYTES);
-        Weight::of_queue(self.queue, stage, bytes)
+        let is_woken = self.end.is_none()
+            && self
+                .sleep
+                .as_ref()
+                .is_some_and(|it| it.sleeps > 0 && it.unseen.is_some());
+        Weight::of_queue(self.queue, if is_woken { Stage::Woken } else { stage }, bytes)
     }
 }
 

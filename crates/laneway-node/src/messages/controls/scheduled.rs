@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::internal::Owner;
 use laneway_core::internal::controls::{ControlOp, Due, RequeueTo, Unchanged, lane_group};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position};
 use laneway_replica::Replicas;
@@ -12,6 +13,7 @@ use laneway_replica::partition::PartitionHandle;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::held_back::{HeldBack, Needed, ROUND_MESSAGES_MAX};
 use crate::api::RequestError;
 use crate::background::Next;
 use crate::messages::leader::Leader;
@@ -19,8 +21,7 @@ use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
 use crate::messages::{Error, MessageId, Messages, Queue, QueueRef, WallTime};
 use crate::routing::{AtLeader, unreadable};
 
-/// Messages of one queue, and queues, that a round releases.
-const ROUND_MESSAGES_MAX: usize = 512;
+/// Queues that release at the same time.
 const ROUND_QUEUES_MAX: usize = 16;
 
 /// The pause after a round that was not full, so that messages share log entries.
@@ -38,88 +39,97 @@ const SEARCHES_MAX: usize = 4;
 
 /// Releases and expires a partition's messages on time.
 pub(in crate::messages) async fn round(
-    replicas: &Replicas,
+    owner: &Messages,
     partition: &PartitionHandle,
 ) -> Result<Next, RequestError> {
     let next = partition.next_message_due.subscribe();
     if next.borrow().is_none() {
         return Ok(Next::on_change(next));
     }
-    let leader = Leader::new(replicas, partition)?;
-    let full = replicas.memory().queues_beyond_limit();
+    let leader = Leader::new(&owner.replicas, partition)?;
+    let held = owner.held_back.lock().remove(&partition.id).unwrap_or_default();
     let due = leader.query(move |tables, now| {
-        // A released message takes more memory than a scheduled one, so a full queue releases only what its
-        // consumers will soon need.
-        let may_release = |queue: &QueueId| {
-            !full.contains(queue)
-                || tables.counts(*queue).visible < ROUND_MESSAGES_MAX as u64
-                || tables.needs_woken_jobs(*queue, now.wall)
-                || tables.has_expiries_due(*queue, now.wall)
-        };
         let wait_us = tables
             .next_due()
             .map_or(u64::MAX, |due| due.0.saturating_sub(now.wall.0));
-        (
-            tables
-                .queues_due(now.wall)
-                .filter(may_release)
-                .collect::<Vec<_>>(),
-            wait_us,
-        )
+        let resume = |queue| (queue, held.get(&queue).copied().unwrap_or_default());
+        let queues: Vec<_> = tables.queues_due(now.wall).map(resume).collect();
+        (queues, wait_us)
     });
-    let (queues, wait_us) = due.await?;
+    let (mut queues, wait_us) = due.await?;
     if queues.is_empty() {
-        let wait = match wait_us {
-            0 => FULL_PAUSE,
-            _ => Duration::from_micros(wait_us).min(SLEEP_MAX),
-        };
-        return Ok(Next::on_change(next).or_after(wait));
+        return Ok(Next::on_change(next).or_after(Duration::from_micros(wait_us).min(SLEEP_MAX)));
     }
-    let mut results = Vec::new();
-    for queues in queues.chunks(ROUND_QUEUES_MAX) {
-        results.extend(join_all(queues.iter().map(|queue| leader.release_due(*queue))).await);
+    let mut pauses = Vec::new();
+    for queues in queues.chunks_mut(ROUND_QUEUES_MAX) {
+        let releases = queues.iter_mut().map(|(id, held)| leader.release_due(*id, held));
+        pauses.extend(join_all(releases).await);
     }
-    if results.contains(&Ok(true)) {
-        return Ok(Next::after(Duration::ZERO));
+    let held = queues.into_iter().collect();
+    owner.held_back.lock().insert(partition.id, held);
+    let pause = pauses.iter().flatten().min().copied();
+    if pause != Some(Duration::ZERO) {
+        pauses.into_iter().try_for_each(|result| result.map(drop))?;
     }
-    results.into_iter().try_for_each(|result| result.map(drop))?;
-    Ok(Next::after(ROUND_PAUSE))
+    Ok(Next::after(pause.unwrap_or(ROUND_PAUSE)))
 }
 
 impl Leader<'_> {
-    /// Expires and releases one batch each, and returns whether more messages are due.
-    async fn release_due(&self, queue: QueueId) -> Result<bool, RequestError> {
-        let found = self.query(move |tables, now| {
-            let due = tables.messages_due(queue, now.wall, ROUND_MESSAGES_MAX);
-            (due, tables.has_expiries_due(queue, now.wall))
+    /// Expires and releases one batch each, and returns the pause before the next.
+    async fn release_due(&self, queue: QueueId, held: &mut HeldBack) -> Result<Duration, RequestError> {
+        let fullness = self.fullness();
+        let usage = || self.replicas.memory().usage_of(Some(Owner::Queue(queue)));
+        let is_full = fullness.is_short() && fullness.allowance(&usage()).holds_due_messages;
+        let mut search = *held;
+        let found = self.partition.look(move |running| {
+            let tables = running.machine.messages();
+            let needed = Needed::of(tables, queue, is_full);
+            let is_woken = |at| !needed.is_all() && tables.saved_receives(at).is_some();
+            let due = search.search(tables, queue, needed, running.now()).into_iter();
+            let due: Vec<_> = due.map(|(time, at)| (time, at, is_woken(at))).collect();
+            let expires = tables.has_expiries_due(queue, running.now().wall);
+            (search, needed, due, expires, running.machine.stamps().wall)
         });
-        let (due, expires) = found.await?;
+        let (mut search, needed, due, expires, applied) = found.await?;
         if expires {
             self.run(queue, Operation::Control(ControlOp::Expire)).await?;
         }
-        if due.is_empty() {
-            return Ok(false);
-        }
+        let pause = if expires || needed.is_all() {
+            ROUND_PAUSE
+        } else {
+            FULL_PAUSE
+        };
+        let Some(&(latest, ..)) = due.last() else {
+            *held = search;
+            return Ok(pause);
+        };
         self.replicas.check_disk()?;
-        let stored = self.read(due.clone(), MOVE_BYTES_MAX).await?;
-        let has_more = stored.len() < due.len() || due.len() == ROUND_MESSAGES_MAX;
-        let (mut copies, mut blob) = (Vec::new(), Vec::new());
-        for (from, stored) in due.into_iter().zip(stored) {
-            let Some(stored) = stored else { continue };
-            let group = lane_group(
-                stored.header().priority,
-                stored.envelope.group_id.as_deref().unwrap_or_default(),
-            );
-            copies.push(requeue(from, stored, RequeueTo::Ready(group), &mut blob));
-        }
-        if copies.is_empty() {
+        let positions = due.iter().map(|(_, at, _)| *at).collect();
+        let stored = self.read(positions, MOVE_BYTES_MAX).await?;
+        if stored.iter().all(Option::is_none) {
             // Usually they were cancelled meanwhile. The pause keeps a lost payload from taking a core.
             sleep(ERROR_PAUSE).await;
-            return Ok(false);
+            return Ok(pause);
         }
-        let command = MessageCommand::on(queue, Operation::Control(ControlOp::Requeue(copies)));
-        self.propose(command, blob.into()).await?;
-        Ok(has_more)
+        let has_more = stored.len() < due.len() || due.len() == ROUND_MESSAGES_MAX;
+        let (time, at, _) = due[stored.len() - 1];
+        search.advance(needed, (time, at), applied);
+        let (mut copies, mut blob) = (Vec::new(), Vec::new());
+        for ((_, from, is_woken), stored) in due.into_iter().zip(stored) {
+            let Some(stored) = stored else { continue };
+            let priority = stored.header().priority;
+            if needed.includes(priority, is_woken) {
+                let group = lane_group(priority, stored.envelope.group_id.as_deref().unwrap_or_default());
+                copies.push(requeue(from, stored, RequeueTo::Ready(group), &mut blob));
+            }
+        }
+        // The search cannot advance beyond the time of the last entry, so it may need an empty one.
+        if !copies.is_empty() || latest > applied {
+            let command = MessageCommand::on(queue, Operation::Control(ControlOp::Requeue(copies)));
+            self.propose(command, blob.into()).await?;
+        }
+        *held = search;
+        Ok(if has_more { Duration::ZERO } else { pause })
     }
 }
 

@@ -5,6 +5,7 @@ use laneway_core::internal::jobs::{
 };
 use laneway_core::internal::state::value_lane;
 use laneway_core::messages::MessageCommand;
+use laneway_replica::memory::policy::Level;
 use laneway_storage::codec::{self, DecodeError};
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -41,7 +42,10 @@ impl Messages {
 
 impl Leader<'_> {
     /// Needs feature level 7.
-    pub(crate) async fn pack_dormant(&self, policy: DormantPolicy) -> Result<(), RequestError> {
+    pub(crate) async fn pack_dormant(&self, mut policy: DormantPolicy) -> Result<(), RequestError> {
+        if self.fullness().level >= Level::Full {
+            policy.awake_max = 0;
+        }
         let mut joined = Ok(());
         for _ in 0..COMMANDS_PER_PASS_MAX {
             let mut due = self

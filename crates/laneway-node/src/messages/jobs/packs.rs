@@ -29,11 +29,9 @@ impl Leader<'_> {
     /// Needs feature level 5.
     pub(crate) async fn pack_jobs(&self) -> Result<(), RequestError> {
         for _ in 0..COMMANDS_PER_PASS_MAX {
-            let is_memory_short = self.replicas.memory().is_short();
+            let policy = self.fullness().pack_policy();
             let due = self.query(move |tables, now| {
-                let due = tables
-                    .packs_due(now.wall, is_memory_short)
-                    .take(PACKS_PER_COMMAND_MAX);
+                let due = tables.packs_due(now.wall, policy).take(PACKS_PER_COMMAND_MAX);
                 let view = |(_, id)| tables.job_view(id, now.wall);
                 due.map(|keys| keys.into_iter().filter_map(view).collect())
                     .collect()

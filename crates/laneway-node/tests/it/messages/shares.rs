@@ -50,12 +50,22 @@ async fn start_node(cluster: &mut TestCluster, at: usize, total: u64, level: Fea
 
 /// Uses few slots, because each takes memory, and the nodes are tiny.
 async fn send_jobs(queue: &Client, first: u32, count: u32, due: Option<Due>) -> Result<Vec<JobId>, Error> {
+    let controls = Controls {
+        due,
+        ..Controls::default()
+    };
+    send_controlled(queue, first, count, controls).await
+}
+
+async fn send_controlled(
+    queue: &Client,
+    first: u32,
+    count: u32,
+    controls: Controls,
+) -> Result<Vec<JobId>, Error> {
     let job = |number| Outgoing {
         message: numbered(number),
-        controls: Controls {
-            due,
-            ..Controls::default()
-        },
+        controls: controls.clone(),
         keep_seconds: Some(86_400),
         ..Outgoing::default()
     };
@@ -128,6 +138,25 @@ async fn work(queue: &Client, action: &SettleAction) -> Vec<u32> {
         assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
     batch.iter().map(|it| number(&it.message)).collect()
+}
+
+/// Puts every visible job to sleep for a day.
+async fn sleep_all(queue: &Client) {
+    while let batch @ [_, ..] = &queue.api.receive(&queue.queue, up_to(100), None).await.unwrap()[..] {
+        let sleeps: Vec<_> = batch.iter().map(|it| (it.receipt.to_string(), 86_400)).collect();
+        let results = queue.api.sleep_jobs(&queue.queue, &sleeps).await.unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    }
+}
+
+async fn wake(queue: &Client, id: JobId) -> Result<(), RequestError> {
+    let status = queue
+        .api
+        .job(DEFAULT_PROJECT, id, 0, Box::pin(std::future::pending()));
+    queue
+        .api
+        .wake_job(&status.await?.job, b"1", Some(&fresh_key()))
+        .await
 }
 
 impl Site {
@@ -432,5 +461,95 @@ async fn replay_on_a_full_node_adds_little_memory() {
     until(async || site.queue.counts().await.visible == u64::from(JOBS)).await;
     until(async || memory.stored_bytes() < before + 100 * u64::from(JOBS)).await;
     drop(others);
+    site.cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_is_full_of_sleeping_jobs_admits_wakes_as_workers_keep_up() {
+    let mut site = Site::start(&[TOTAL_BYTES], FeatureLevel::LATEST).await;
+    for _ in 0..10 {
+        site.send().await.unwrap();
+    }
+    sleep_all(&site.queue).await;
+    let _others = site.node().memory().charge(MemoryKind::Partitions, TOTAL_BYTES);
+    let mut woken = 0;
+    while woken < site.jobs.len() {
+        let before = woken;
+        while woken < site.jobs.len() && wake(&site.queue, site.jobs[woken]).await.is_ok() {
+            woken += 1;
+            advance(50).await;
+        }
+        assert!((1..150).contains(&(woken - before)), "from {before} to {woken}");
+        site.work(&SettleAction::Ack).await;
+        assert_eq!(site.acked.len(), woken);
+    }
+    site.cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_queue_delivers_due_and_woken_jobs_of_a_higher_priority_first() {
+    let mut site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::LATEST).await;
+    let urgent = |due| Controls {
+        due,
+        priority: 9,
+        ..Controls::default()
+    };
+    let sleepers = send_controlled(&site.queue, 9_000, 5, urgent(None))
+        .await
+        .unwrap();
+    sleep_all(&site.queue).await;
+    for first in (0..4_000).step_by(100) {
+        let due = Some(Due::AfterSeconds(30));
+        send_jobs(&site.queue, first, 100, due).await.unwrap();
+    }
+    let later = urgent(Some(Due::AfterSeconds(40)));
+    send_controlled(&site.queue, 9_005, 5, later).await.unwrap();
+    advance(14_000).await;
+    let memory = site.node().memory();
+    site.totals[0] = 2 * memory.stored_bytes();
+    site.crash_and_restart(0).await;
+    advance(30_000).await;
+    for id in sleepers {
+        wake(&site.queue, id).await.unwrap();
+    }
+    advance(1_000).await;
+    let counts = site.queue.counts().await;
+    assert!(counts.delayed > 1_900, "{counts:?}");
+    let mut first = work(&site.queue, &SettleAction::Ack).await;
+    first.sort_unstable();
+    assert_eq!(first, Vec::from_iter(9_000..9_010));
+    site.cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_receives_drain_a_full_node_unslowed_and_free_memory() {
+    let mut site = Site::start(&[TOTAL_BYTES / 2], FeatureLevel::LATEST).await;
+    site.fill().await;
+    let Client { api, queue } = &site.queue;
+    let memory = site.node().memory();
+    let full = memory.stored_bytes();
+    // The records of one pass of packing, and those that are too few for a pack in each of four slots.
+    let unpacked = (20 + 4 * 24) * 1_000;
+    for done in 0..site.jobs.len() {
+        let batch = api.receive(queue, up_to(1), None).await.unwrap();
+        assert_eq!(batch.len(), 1, "after {done} jobs");
+        let request = SettleRequest {
+            receipts: vec![(batch[0].receipt.to_string(), SettleAction::Ack)],
+            lenient: false,
+        };
+        api.settle(queue, request, None).await.unwrap();
+        assert!(
+            memory.stored_bytes() < memory.stored_bytes_max() + unpacked,
+            "after {done} jobs"
+        );
+        advance(10).await;
+    }
+    advance(3_000).await;
+    assert!(
+        memory.stored_bytes() < full,
+        "{full} became {}",
+        memory.stored_bytes()
+    );
+    site.check_neighbour().await;
     site.cluster.stop().await;
 }

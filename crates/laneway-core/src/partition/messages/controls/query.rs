@@ -85,6 +85,18 @@ impl MessageTables {
 
     /// The first `limit` scheduled messages that are due, by due time and then in the order sent.
     pub fn messages_due(&self, queue: QueueId, now: WallTime, limit: usize) -> Vec<Position> {
+        let due = self.messages_due_after(queue, None, now, limit);
+        due.into_iter().map(|(_, position)| position).collect()
+    }
+
+    /// Like [`Self::messages_due`], with the due times. It also takes time for each message that it skips.
+    pub fn messages_due_after(
+        &self,
+        queue: QueueId,
+        after: Option<(WallTime, Position)>,
+        now: WallTime,
+        limit: usize,
+    ) -> BTreeSet<(WallTime, Position)> {
         let mut found = BTreeSet::new();
         let pages = self
             .index
@@ -99,21 +111,17 @@ impl MessageTables {
             }
             for record in &self.pages[&page] {
                 let due = record.due().filter(|due| *due <= now);
-                found.extend(due.map(|due| {
-                    (
-                        due,
-                        Position {
-                            offset: record.offset,
-                            ..page
-                        },
-                    )
-                }));
+                let position = Position {
+                    offset: record.offset,
+                    ..page
+                };
+                found.extend(due.map(|due| (due, position)).filter(|key| Some(*key) > after));
                 if found.len() > limit {
                     found.pop_last();
                 }
             }
         }
-        found.into_iter().map(|(_, position)| position).collect()
+        found
     }
 
     pub fn scheduled(&self, queue: QueueId) -> u64 {

@@ -7,21 +7,13 @@ use super::index::Group;
 use super::tags::{free_number, tag};
 use crate::ids::{Offset, Slot};
 use crate::messages::MessageKey;
-use crate::messages::jobs::{JobId, JobKey, JobPack, NewPack, PACK_JOBS_MAX, PackedJob};
+use crate::messages::jobs::{JobId, JobKey, JobPack, NewPack, PACK_JOBS_MAX, PackPolicy, PackedJob};
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
 
-/// Whoever awaits a result reads it before it is packed.
-const AGE_SECONDS_MIN: u64 = 2;
-
-/// So many records are packed at once. After `PATIENCE_SECONDS`, fewer are.
-const JOBS_ENOUGH: usize = 64;
+/// This many records are enough for a pack once they are `PATIENCE_SECONDS` old.
 const JOBS_MIN: usize = 8;
 const PATIENCE_SECONDS: u64 = 600;
-
-/// So many are enough while memory is short. In a smaller pack a finished job would weigh more than it did
-/// while it waited, so draining a backlog would add memory.
-const JOBS_WHEN_SHORT: usize = 24;
 
 /// A packed job with its pack.
 #[derive(Clone, Copy)]
@@ -40,25 +32,20 @@ impl Packed<'_> {
 #[doc(hidden)]
 impl MessageTables {
     /// The jobs of each pack that is worth making now.
-    pub fn packs_due(&self, now: WallTime, is_memory_short: bool) -> impl Iterator<Item = Vec<JobKey>> {
+    pub fn packs_due(&self, now: WallTime, policy: PackPolicy) -> impl Iterator<Item = Vec<JobKey>> {
         let groups = self.index.jobs.groups.iter();
         groups.filter_map(move |(group, keys)| {
             let (_, keep_seconds) = group.packing?;
             let (oldest, _) = keys.first()?;
             let is_patient = now < oldest.plus_seconds(PATIENCE_SECONDS);
-            let enough = if is_memory_short {
-                JOBS_WHEN_SHORT
-            } else {
-                JOBS_ENOUGH
-            };
-            let wanted = if is_patient { enough } else { JOBS_MIN };
+            let wanted = if is_patient { policy.jobs_min } else { JOBS_MIN };
             // A round is about to remove an expired one, and the pack would then be refused.
             if keys.len() < wanted || oldest.plus_seconds(keep_seconds.into()) <= now {
                 return None;
             }
             let aged = keys
                 .iter()
-                .take_while(|(ended, _)| ended.plus_seconds(AGE_SECONDS_MIN) <= now);
+                .take_while(|(ended, _)| ended.plus_seconds(policy.age_seconds) <= now);
             Some(aged.take(PACK_JOBS_MAX).copied().collect::<Vec<_>>()).filter(|jobs| jobs.len() >= wanted)
         })
     }

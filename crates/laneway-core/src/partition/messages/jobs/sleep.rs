@@ -10,22 +10,18 @@ use crate::messages::jobs::{JobId, Signal, Sleep, SleepError, SleepState};
 use crate::messages::{DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Position};
 use crate::partition::messages::expiring::Unpadded;
 use crate::partition::messages::{Engine, MessageTables};
-use crate::time::WallTime;
 
 const FEW_PAGES: usize = 16;
 
+#[doc(hidden)]
 impl MessageTables {
-    /// Whether the next due message is a sleeping job's, and few retries wait. A full queue must release it
-    /// even behind a backlog, because it may deliver nothing else until such jobs have ended.
-    #[doc(hidden)]
-    pub fn needs_woken_jobs(&self, queue: QueueId, now: WallTime) -> bool {
-        let next = self.messages_due(queue, now, 1).pop();
-        next.is_some_and(|position| self.saved_receives(position).is_some())
-            && self.index.queues[&queue].visible_pages.len() < FEW_PAGES
+    pub fn has_few_retries_due(&self, queue: QueueId) -> bool {
+        let index = self.index.queues.get(&queue);
+        index.is_none_or(|index| index.visible_pages.len() < FEW_PAGES)
     }
 
     /// `None` unless the message is that of a sleeping job.
-    pub(crate) fn saved_receives(&self, position: Position) -> Option<u32> {
+    pub fn saved_receives(&self, position: Position) -> Option<u32> {
         self.stored_job(self.job_id(position)?)?
             .sleep_state()
             .saved_receives

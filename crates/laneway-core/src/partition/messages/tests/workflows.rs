@@ -140,7 +140,7 @@ impl Driver {
         let report = ControlOp::Report(settle, vec![Some(Block::default())]);
         let reply = self.run(SOURCE, Operation::Control(report));
         let tables = &mut self.machine.tables;
-        tables.state.finish_load(tables.messages.values()).unwrap();
+        tables.state.finish_load(tables.messages.values(), 1).unwrap();
         matches!(reply, MessageReply::Settled { results, .. } if results == [Ok(())])
     }
 

@@ -58,7 +58,7 @@ impl Driver {
     pub(super) fn check_values(&mut self) {
         self.machine.check_gauge();
         let tables = &mut self.machine.tables;
-        tables.state.finish_load(tables.messages.values()).unwrap();
+        tables.state.finish_load(tables.messages.values(), 1).unwrap();
     }
 
     fn receive_as(&mut self, worker: &str) -> Vec<Leased> {
@@ -94,14 +94,14 @@ impl Driver {
         ids
     }
 
-    fn pack(&mut self, jobs: Vec<JobKey>) {
+    pub(super) fn pack(&mut self, jobs: Vec<JobKey>) {
         let block = Block { at: 0, bytes: 1_000 };
         self.apply(MessageCommand::PackJobs(vec![NewPack { jobs, block }]));
         self.check_values();
     }
 
     fn next_pack(&self) -> Option<Vec<JobKey>> {
-        self.tables().packs_due(self.wall(), false).next()
+        self.tables().packs_due(self.wall(), PackPolicy::USUAL).next()
     }
 
     pub(super) fn listed(&self, mut filter: JobFilter) -> Vec<JobKey> {

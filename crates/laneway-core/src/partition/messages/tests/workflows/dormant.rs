@@ -307,10 +307,10 @@ fn sleeping_jobs_count_as_deliveries_and_return_as_retries() {
     assert_eq!(driver.make_dormant(EAGER), 80);
     driver.machine.measure_memory();
     assert!(driver.machine.delivery_bytes(SOURCE) > 64 * 32);
-    assert!(!driver.tables().needs_woken_jobs(SOURCE, driver.wall()));
+    assert!(driver.tables().messages_due(SOURCE, driver.wall(), 2).is_empty());
 
     driver.run(SOURCE, Operation::Control(ControlOp::Wake(id, Block::default())));
-    assert!(driver.tables().needs_woken_jobs(SOURCE, driver.wall()));
+    assert_eq!(driver.tables().messages_due(SOURCE, driver.wall(), 2).len(), 1);
     assert!(!driver.machine.has_retry_due(SOURCE, first.lane, None));
     let asleep = driver.view(id).record.position.unwrap();
     driver.move_to(asleep, RequeueTo::Ready(String::new()));
@@ -338,4 +338,29 @@ fn raised_limits_admit_more_records_also_after_a_restart() {
         }
     }
     assert!(admits(&mut loaded));
+}
+
+#[test]
+fn finishing_dormant_jobs_frees_memory_even_with_single_receives() {
+    let mut driver = Driver::new(QueueType::Standard);
+    for batch in 0..16 {
+        driver.send_jobs(batch * 15..(batch + 1) * 15, None);
+        driver.pass(1);
+    }
+    driver.make_dormant(EAGER);
+    while driver.counts(SOURCE)[0] > 0 {
+        let before = driver.machine.measure_memory();
+        for _ in 0..PackPolicy::SMALLEST.jobs_min {
+            let leased = driver.receive(SOURCE, 1);
+            driver.settle(&leased, SettleAction::Ack).unwrap();
+        }
+        let due = driver
+            .tables()
+            .packs_due(driver.wall(), PackPolicy::SMALLEST)
+            .next();
+        driver.pack(due.unwrap());
+        let after = driver.machine.measure_memory();
+        assert!(after <= before, "{before} bytes became {after}");
+    }
+    driver.machine.check_gauge();
 }
