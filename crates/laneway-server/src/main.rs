@@ -18,6 +18,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    disable_huge_pages();
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
@@ -31,6 +33,17 @@ fn main() -> ExitCode {
             report(ctl::error_line(&error));
             ctl::exit_code(&error).into()
         }
+    }
+}
+
+/// With transparent huge pages set to `always`, each thread's heap takes at least 2 MiB. mimalloc's `no_thp`
+/// only stops asking for them.
+#[cfg(target_os = "linux")]
+fn disable_huge_pages() {
+    // mimalloc has already acted on this variable.
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        // A sandbox may lack the call.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
 }
 

@@ -232,3 +232,22 @@ async fn restarted_node_does_not_keep_the_memory_of_its_recovery() {
     );
     broker.kill();
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn node_uses_huge_pages_only_if_they_are_allowed() {
+    let has_huge_pages = |pid: &str| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        status.contains("THP_enabled:\t1")
+    };
+    let allowed = [("MIMALLOC_ALLOW_THP", "1")];
+    for (environment, expected) in [(&[][..], false), (&allowed[..], has_huge_pages("self"))] {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::start_with(&dir.path().join("data"), environment);
+        assert_eq!(
+            has_huge_pages(&broker.pid().as_raw_nonzero().to_string()),
+            expected
+        );
+        broker.kill();
+    }
+}
