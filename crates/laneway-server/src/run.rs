@@ -63,6 +63,9 @@ enum Until {
 fn run_until(mut setup: Setup, until: Until, listening: &dyn Fn(SocketAddr)) -> Result<()> {
     let webhook_requests = fit_sockets(&mut setup);
     crate::memory::fit_defaults(&mut setup);
+    if runtime::anonymous_bytes() == 0 {
+        warn!("cannot measure the memory of this process, so a burst may exceed its limit: mount /proc");
+    }
     let runtime = runtime::build().context("cannot start the runtime")?;
     let serving = serve_with_tracing(setup, webhook_requests, until, listening);
     runtime.block_on(serving)
