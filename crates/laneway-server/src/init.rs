@@ -220,9 +220,10 @@ fn next_steps(dir: &Path, members: &[Member], days: u16) -> String {
             quoted(&format!("node-{node}/node.toml"))
         );
     }
-    let Member { host, port, .. } = &members[0];
+    let url = |Member { host, port, .. }: &Member| format!("https://{host}:{port}");
+    let urls = Vec::from_iter(members.iter().map(url)).join(",");
     format!(
-        "{text}\nThen connect:\n\n  export LANEWAY_URL='https://{host}:{port}'\n  export LANEWAY_CA_FILE={}\n  export LANEWAY_TOKEN=$(cat {})\n  laneway ctl keys list\n\n\
+        "{text}\nThen connect:\n\n  export LANEWAY_URL='{urls}'\n  export LANEWAY_CA_FILE={}\n  export LANEWAY_TOKEN=$(cat {})\n  laneway ctl keys list\n\n\
          Keep ca.key and admin.token private. Renew the certificates within {days} days with laneway cert.\n",
         quoted("ca.crt"),
         quoted("admin.token")

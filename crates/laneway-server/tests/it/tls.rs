@@ -265,3 +265,21 @@ fn cert_keeps_the_shared_names_but_not_those_of_other_hosts() {
         );
     }
 }
+
+#[test]
+fn init_advises_the_address_of_every_node() {
+    let cluster = Deployed::init(1);
+    for (line, urls) in [
+        ("init one --port 7000 --hosts a", "https://a:7000"),
+        (
+            "init three --port 7000 --hosts a,b,c",
+            "https://a:7000,https://b:7000,https://c:7000",
+        ),
+    ] {
+        let advice = cluster.run(line).unwrap();
+        assert!(
+            advice.contains(&format!("export LANEWAY_URL='{urls}'\n")),
+            "{advice}"
+        );
+    }
+}
