@@ -284,6 +284,12 @@ impl Wal {
         self.handle.shared.counters.bytes_queued.load(Ordering::Relaxed)
     }
 
+    /// The part of [`Self::bytes_queued`] that the writer has begun to write.
+    #[doc(hidden)]
+    pub fn bytes_started(&self) -> u64 {
+        self.handle.shared.counters.bytes_started.load(Ordering::Relaxed)
+    }
+
     /// Queues a vote, which replaces the previous one. It is durable when `done` gets `Ok`.
     pub fn save_vote(&self, partition: PartitionId, vote: Bytes, done: Done) {
         if vote.len() > SMALL_RECORD_BYTES_MAX {

@@ -75,8 +75,10 @@ impl DiskLatency {
                 let answer = tokio::time::timeout(PROBE_EVERY, &mut told).await;
                 // Also while a sync hangs.
                 let now = Instant::now();
-                // Entries queued after the probe may share its write.
-                let allowance = Duration::from_millis((wal.bytes_queued() - before) / BYTES_PER_MS_MIN);
+                // Entries queued after the probe may share its write. Those that pile up behind a write
+                // explain none of its time.
+                let bytes = wal.bytes_started().max(queued) - before;
+                let allowance = Duration::from_millis(bytes / BYTES_PER_MS_MIN);
                 self.set(waits.note((began + allowance).clamp(counted, now), now));
                 counted = now;
                 *self.current_wait.lock() = match answer {
@@ -127,6 +129,8 @@ impl Waits {
 
 #[cfg(test)]
 mod tests {
+    use laneway_storage::wal::{WalEntry, WalOptions, WalWriter};
+
     use super::*;
 
     /// Probes a disk on which each wait takes `wait_ms` for `millis`, from `at` on; tells when that is over,
@@ -151,35 +155,68 @@ mod tests {
         assert_eq!(waits.spans.len(), 14, "only the window is kept");
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn large_write_gets_time_for_its_size() {
-        use laneway_storage::wal::{WalEntry, WalOptions};
+    fn open() -> (Wal, WalWriter) {
+        let vfs = std::sync::Arc::new(laneway_storage::vfs::SimVfs::new());
+        let options = WalOptions {
+            segment_bytes: 1 << 20,
+            ..WalOptions::default()
+        };
+        let (wal, writer, _) = Wal::open_stepped(vfs, "/wal".into(), options).unwrap();
+        (wal, writer)
+    }
 
-        for (megabytes, seconds, slow) in [(0, 2, true), (20, 2, false), (20, 6, true)] {
-            let vfs = std::sync::Arc::new(laneway_storage::vfs::SimVfs::new());
-            let options = WalOptions {
-                segment_bytes: 1 << 20,
-                ..WalOptions::default()
-            };
-            let (wal, _stalled_writer, _) = Wal::open_stepped(vfs, "/wal".into(), options).unwrap();
-            let entry = WalEntry {
-                index: 1,
-                term: 1,
-                leader: 1,
-                kind: 1,
-                body: vec![0; megabytes << 20].into(),
-            };
-            let pace = DiskLatency::default();
-            let write = async {
-                tokio::time::sleep(PROBE_EVERY * 2).await;
-                wal.append(laneway_core::ids::PartitionId(0), vec![entry], Box::new(drop))
-            };
-            let both = futures_util::future::join(pace.watch(&wal), write);
+    fn append(wal: &Wal, index: u64, megabytes: usize) {
+        let entry = WalEntry {
+            index,
+            term: 1,
+            leader: 1,
+            kind: 1,
+            body: vec![0; megabytes << 20].into(),
+        };
+        wal.append(laneway_core::ids::PartitionId(0), vec![entry], Box::new(drop));
+    }
+
+    async fn watch_for(seconds: u64, wal: &Wal, writes: impl Future) -> DiskLatency {
+        let latency = DiskLatency::default();
+        let both = futures_util::future::join(latency.watch(wal), writes);
+        assert!(
             tokio::time::timeout(Duration::from_secs(seconds), both)
                 .await
-                .unwrap_err();
-            assert_eq!(pace.is_slow(), slow, "{megabytes} MB after {seconds} s");
+                .is_err()
+        );
+        latency
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_write_gets_time_for_its_size() {
+        for (megabytes, seconds, slow) in [(0, 2, true), (20, 2, false), (20, 6, true)] {
+            let (wal, mut writer) = open();
+            // The writer stops in this callback, before it reaches the probe's.
+            let (stop, stops) = std::sync::mpsc::sync_channel(0);
+            wal.barrier(Box::new(move |_| while stop.send(()).is_ok() {}));
+            let write = async {
+                tokio::time::sleep(PROBE_EVERY * 2).await;
+                append(&wal, 1, megabytes);
+                std::thread::spawn(move || writer.step());
+                stops.recv().unwrap();
+            };
+            let latency = watch_for(seconds, &wal, write).await;
+            assert_eq!(latency.is_slow(), slow, "{megabytes} MB after {seconds} s");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_that_pile_up_do_not_hide_a_hung_disk() {
+        let (wal, _stalled_writer) = open();
+        let writes = async {
+            for index in 1..=40 {
+                append(&wal, index, 1);
+                tokio::time::sleep(Duration::from_millis(150)).await;
+            }
+        };
+        let latency = watch_for(6, &wal, writes).await;
+        assert!(latency.is_slow());
+        assert!(latency.current_wait() > Duration::from_secs(5));
     }
 
     #[test]

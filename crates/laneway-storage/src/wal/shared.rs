@@ -140,6 +140,8 @@ impl Shared {
         if queue.items.is_empty() && !queue.closing {
             return (Vec::new(), BTreeMap::new());
         }
+        let queued = self.counters.bytes_queued.load(Ordering::Relaxed);
+        self.counters.bytes_started.store(queued, Ordering::Relaxed);
         (
             std::mem::take(&mut queue.items),
             std::mem::take(&mut queue.committed),

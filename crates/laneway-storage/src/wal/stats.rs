@@ -47,6 +47,7 @@ pub struct WalStats {
 pub(crate) struct Counters {
     pub(crate) drains: AtomicU64,
     pub(crate) bytes_queued: AtomicU64,
+    pub(crate) bytes_started: AtomicU64,
     pub(crate) bytes_written: AtomicU64,
     pub(crate) entries_written: AtomicU64,
     fsyncs: AtomicU64,
