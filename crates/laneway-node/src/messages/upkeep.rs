@@ -207,6 +207,33 @@ impl Leader<'_> {
     }
 
     async fn expire(&self, queue: QueueId, cutoff: WallTime, counts: bool) -> Result<(), RequestError> {
+        let prefixes = self.expired_prefixes(queue, cutoff).await?;
+        let operation = if counts {
+            Operation::Control(ControlOp::Retention(prefixes))
+        } else {
+            Operation::Expire(prefixes)
+        };
+        Box::pin(self.run_retention(queue, operation)).await
+    }
+
+    /// Whether retention has work that was due at `now`, and that waits for no message in flight.
+    pub(crate) async fn has_expiry_due(&self, now: WallTime) -> Result<bool, RequestError> {
+        let work = self.query(move |tables, stamps| Work::find(tables, Stamps { wall: now, ..stamps }));
+        for (queue, cutoff) in work.await?.expiries {
+            let prefixes = self.expired_prefixes(queue, cutoff).await?;
+            let is_blocked = self.query(move |tables, _| tables.is_expiry_blocked(queue, &prefixes, cutoff));
+            if !is_blocked.await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn expired_prefixes(
+        &self,
+        queue: QueueId,
+        cutoff: WallTime,
+    ) -> Result<Vec<ExpiredPrefix>, RequestError> {
         let lanes = self.query(move |tables, _| {
             let old = tables
                 .expiring_lanes(queue)
@@ -243,12 +270,6 @@ impl Leader<'_> {
             });
             prefixes.collect()
         });
-        let prefixes = prefixes.await?;
-        let operation = if counts {
-            Operation::Control(ControlOp::Retention(prefixes))
-        } else {
-            Operation::Expire(prefixes)
-        };
-        Box::pin(self.run_retention(queue, operation)).await
+        prefixes.await
     }
 }

@@ -234,3 +234,32 @@ async fn every_node_warns_of_a_message_in_one_partition() {
         dev.await_warnings(json!([["message", "q", true, 0]])).await;
     }
 }
+
+#[tokio::test]
+async fn advance_past_retention_does_not_wait_for_a_running_job() {
+    let dev = Dev::start(1);
+    for (kind, dead_letters) in [("standard", 1), ("fifo", 0)] {
+        let dead = format!("{kind}-dead");
+        dev.post(
+            "/v1/queues",
+            json!({"name": dead, "type": kind, "retention": "14d"}),
+        )
+        .await;
+        let policy = json!({"deadLetterQueue": dead, "maxReceiveCount": 5});
+        let settings = json!({"name": kind, "type": kind, "redrive": policy, "deadLetterOnRetention": true});
+        let jobs = ["a", "b"].map(|body| match kind {
+            "fifo" => json!({"body": body, "keep": "1d", "groupId": "g", "dedupId": body}),
+            _ => json!({"body": body, "keep": "1d"}),
+        });
+        dev.queue(settings, json!(jobs)).await;
+        let receive = json!({"maxMessages": 1, "waitTime": 20, "visibilityTimeout": 3600});
+        let running = dev.post(&format!("/v1/queues/{kind}/receive"), receive).await;
+
+        dev.advance("15d");
+        let info = dev.http.expect(200, &format!("GET /v1/queues/{dead}")).await;
+        assert_eq!(info["approximate"]["visible"], dead_letters, "{kind}");
+        let ack = json!({"receipts": [running["messages"][0]["receipt"]]});
+        let acked = dev.post(&format!("/v1/queues/{kind}/ack"), ack).await;
+        assert!(acked["results"][0]["error"].is_null(), "{acked}");
+    }
+}

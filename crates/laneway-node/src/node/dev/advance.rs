@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use laneway_core::command::Command;
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::state::Clock;
-use laneway_core::messages::Queue;
 use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, Running};
@@ -18,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::api::{ErrorClass, RequestError};
 use crate::dev::{Call, Link};
 use crate::inspect::expiry::watch::find_upcoming;
+use crate::messages::leader::Leader;
 use crate::node::Node;
 use crate::routing::AtLeader;
 
@@ -79,9 +79,13 @@ impl AtLeader for HasWorkDue {
             .await?;
         partition.next_timer.send_modify(|_| ());
         partition.next_message_due.send_modify(|_| ());
-        let is_due = partition
-            .look(move |running| is_behind || has_work_due(running, self.0))
-            .await?;
+        let leader = Leader::new(replicas, partition)?;
+        // Expiry comes first, because it makes further work due.
+        let is_due = is_behind
+            || Box::pin(leader.has_expiry_due(self.0)).await?
+            || partition
+                .look(move |running| has_work_due(running, self.0))
+                .await?;
         if !is_due {
             Box::pin(find_upcoming(replicas, partition)).await?;
         }
@@ -92,14 +96,12 @@ impl AtLeader for HasWorkDue {
 fn has_work_due(running: &Running, now: WallTime) -> bool {
     let (machine, messages) = (&running.machine, running.machine.messages());
     let timer = machine.records_by_deadline(Clock::Due).next();
-    let needs_upkeep = |queue: &Queue| {
-        messages.needs_expiry(queue.queue_id(), queue.settings.retention_cutoff(now))
-            || messages.has_superseded(queue.queue_id(), now)
-    };
     timer.is_some_and(|timer| timer.id.deadline <= now.0)
         || machine.next_ripening().is_some_and(|due| due <= now)
         || messages.queues_due(now).next().is_some()
-        || messages.queues().any(|queue| needs_upkeep(queue))
+        || messages
+            .queues()
+            .any(|queue| messages.has_superseded(queue.queue_id(), now))
         || messages.needs_workflow_round(now)
         || messages.has_expired_pack(now)
         || running.has_trims_due()

@@ -10,6 +10,13 @@ use crate::time::WallTime;
 /// Messages that one command looks at.
 const MESSAGES_MAX: usize = 4_096;
 
+/// What one command finds past a queue's retention.
+struct OldMessages {
+    /// The prefixes that all messages have left.
+    empty: Vec<ExpiredPrefix>,
+    positions: Vec<Position>,
+}
+
 impl MessageTables {
     /// Whether messages that pass the retention move to the dead-letter queue.
     pub(in crate::partition::messages) fn dead_letters_expired(&self, queue: QueueId) -> bool {
@@ -22,6 +29,53 @@ impl MessageTables {
 
     fn dead_letters_past_ttl(&self, queue: QueueId) -> bool {
         self.queues[&queue].queue.has(Flag::DeadLetterOnExpiry) && self.dead_letters_expired(queue)
+    }
+
+    /// Whether retention can do nothing more until a message in flight is settled or comes back.
+    #[doc(hidden)]
+    pub fn is_expiry_blocked(&self, queue: QueueId, prefixes: &[ExpiredPrefix], cutoff: WallTime) -> bool {
+        if self.queue(queue).is_none()
+            || !self.dead_letters_expired(queue)
+            || self.has_dead_letters_due(queue)
+        {
+            return false;
+        }
+        let old = self.old_messages(queue, prefixes, cutoff);
+        let mut idle = old.positions.iter().flat_map(|at| self.idle_message(queue, *at));
+        // In a FIFO group, marked messages wait behind one in flight.
+        old.empty.is_empty() && idle.all(|message| message.state() == DeliveryState::Exhausted)
+    }
+
+    fn old_messages(&self, queue: QueueId, prefixes: &[ExpiredPrefix], cutoff: WallTime) -> OldMessages {
+        let messages = |prefix: ExpiredPrefix| {
+            let all = self.messages_from(Position::start_of(prefix.lane));
+            all.map(|message| message.position)
+                .take_while(move |at| at.offset < prefix.end)
+        };
+        let (empty, old): (Vec<ExpiredPrefix>, Vec<_>) = prefixes
+            .iter()
+            .filter(|prefix| self.may_expire(queue, prefix, cutoff))
+            .partition(|prefix| messages(**prefix).next().is_none());
+        let pages = self.index.queues[&queue].expiring_pages.iter();
+        let moved = pages
+            .take_while(|(age, _)| age.since < cutoff)
+            .flat_map(|(_, page)| {
+                let records = self.pages[page].iter();
+                let old = records.filter(|record| record.age.is_some_and(|age| age.since < cutoff));
+                old.map(|record| Position {
+                    offset: record.offset,
+                    ..*page
+                })
+            });
+        let mut positions: Vec<_> = old
+            .into_iter()
+            .flat_map(messages)
+            .chain(moved)
+            .take(MESSAGES_MAX)
+            .collect();
+        positions.sort_unstable();
+        positions.dedup();
+        OldMessages { empty, positions }
     }
 }
 
@@ -77,34 +131,7 @@ impl Engine<'_> {
             .queue
             .settings
             .retention_cutoff(self.now.wall);
-        let messages = |prefix: ExpiredPrefix| {
-            let all = tables.messages_from(Position::start_of(prefix.lane));
-            all.map(|message| message.position)
-                .take_while(move |at| at.offset < prefix.end)
-        };
-        let (empty, old): (Vec<ExpiredPrefix>, Vec<_>) = prefixes
-            .iter()
-            .filter(|prefix| tables.may_expire(queue, prefix, cutoff))
-            .partition(|prefix| messages(**prefix).next().is_none());
-        let pages = tables.index.queues[&queue].expiring_pages.iter();
-        let moved = pages
-            .take_while(|(age, _)| age.since < cutoff)
-            .flat_map(|(_, page)| {
-                let records = tables.pages[page].iter();
-                let old = records.filter(|record| record.age.is_some_and(|age| age.since < cutoff));
-                old.map(|record| Position {
-                    offset: record.offset,
-                    ..*page
-                })
-            });
-        let mut positions: Vec<_> = old
-            .into_iter()
-            .flat_map(messages)
-            .chain(moved)
-            .take(MESSAGES_MAX)
-            .collect();
-        positions.sort_unstable();
-        positions.dedup();
+        let OldMessages { empty, positions } = tables.old_messages(queue, prefixes, cutoff);
         self.expire_prefixes(queue, &empty, cutoff);
         self.expire_messages(queue, positions, true);
     }
