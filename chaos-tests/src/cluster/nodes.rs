@@ -362,12 +362,17 @@ impl Nodes {
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, node: u16, path: &str) -> anyhow::Result<T> {
+        let body = self.get_bytes(node, path).await?;
+        serde_json::from_slice(&body).with_context(|| format!("{path} of node {node}"))
+    }
+
+    pub(crate) async fn get_bytes(&self, node: u16, path: &str) -> anyhow::Result<Bytes> {
         let slot = self.slots.iter().find(|slot| slot.node == node);
         let slot = slot.with_context(|| format!("there is no node {node}"))?;
         let mut connection = self.admin(slot)?;
         let answer = connection.call(Call::get(path, ADMIN_DEADLINE)).await?;
         ensure!(answer.status == 200, "{path} of node {node}: {}", answer.brief());
-        serde_json::from_slice(&answer.body).with_context(|| format!("{path} of node {node}"))
+        Ok(answer.body)
     }
 
     pub(crate) async fn status(&self, node: u16) -> anyhow::Result<Status> {

@@ -22,8 +22,8 @@ pub(super) const GROW: &str = "/admin/v1/cluster/growth";
 pub(super) const GROWTH: &str = "/api/v1/cluster/growth";
 /// The count that the cluster grows to.
 pub(super) const PARTITIONS: u16 = 16;
-const STEP_TIMEOUT: Duration = Duration::from_secs(180);
-const POLL: Duration = Duration::from_millis(200);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(180);
+pub(super) const POLL: Duration = Duration::from_millis(200);
 /// A member from start to end, which gets all requests.
 const CONTACT: u16 = 3;
 
@@ -182,7 +182,7 @@ impl<'a> Operator<'a> {
         self.recorder.note(body.to_string());
         loop {
             let problem = match self.nodes.post(CONTACT, path, &body).await {
-                Ok(response) if response.status == 200 => return Ok(()),
+                Ok(response) if matches!(response.status, 200 | 201) => return Ok(()),
                 Ok(response) => response.brief(),
                 Err(error) => error.to_string(),
             };

@@ -2,7 +2,7 @@
 //! with its finalization.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use laneway_sim::oracle::history::{Fault, FaultKind, Record};
@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::FOUNDERS;
-use super::operator::{GROW, GROWTH, Operator};
+use super::operator::{GROW, GROWTH, Operator, POLL, STEP_TIMEOUT};
 use crate::cluster::{READY_MAX, replicas};
 use crate::stats::say;
+use crate::workload::leftovers::metric;
 
 const CLUSTER: &str = "/admin/v1/cluster";
 const CHANGES: &str = "/admin/v1/cluster/changes";
@@ -22,9 +23,16 @@ const FINALIZE: &str = "/admin/v1/cluster/finalize";
 /// How long the load runs on each mix of versions.
 const DWELL: Duration = Duration::from_secs(4);
 
+/// The feature level from which a job has the record that a pack needs.
+const JOBS_LEVEL: u64 = 6;
+const WAITING_JOBS: u64 = 100;
+
 impl Operator<'_> {
     pub(super) async fn upgrade(mut self, older: &Path, newer: &Path) -> anyhow::Result<()> {
         let old_level = self.level().await?;
+        if old_level >= JOBS_LEVEL {
+            self.send_jobs().await?;
+        }
         // Without node 2, every commit needs both versions: first under a new leader, then under an old one.
         self.roll(&[1], newer).await?;
         self.remove_and_add(2, 1).await?;
@@ -52,6 +60,10 @@ impl Operator<'_> {
         self.request(FINALIZE, json!({})).await?;
         self.wait_for(FEATURES, |features| features["level"].as_u64() > Some(old_level))
             .await?;
+        if old_level < JOBS_LEVEL {
+            self.send_jobs().await?;
+        }
+        self.wait_for_dormant_jobs().await?;
         let from = self.replace_binary(2, older)?;
         let ended = self.nodes.ended(2, READY_MAX)?;
         ensure!(
@@ -61,10 +73,42 @@ impl Operator<'_> {
         newer.clone_into(&mut self.nodes.options_mut(2)?.binary);
         self.nodes.start(2)?;
         self.rejoin(2, FaultKind::Kill, from).await?;
+        self.wait_for_dormant_jobs().await?;
         say(format_args!(
             "PASS finalized at feature level {}",
             self.level().await?
         ));
+        Ok(())
+    }
+
+    /// Nobody receives them. They share a FIFO group, so they fit one pack and a retry adds none.
+    async fn send_jobs(&self) -> anyhow::Result<()> {
+        self.request("/v1/queues", json!({"name": "waiting", "type": "fifo"}))
+            .await?;
+        let job = |n: u64| json!({"body": "job", "keep": "1d", "groupId": "g", "dedupId": n.to_string()});
+        let jobs: Vec<_> = (0..WAITING_JOBS).map(job).collect();
+        self.request("/v1/queues/waiting/messages", json!({"messages": jobs}))
+            .await
+    }
+
+    /// A node's files do not show this, because it may defer a small checkpoint.
+    async fn wait_for_dormant_jobs(&self) -> anyhow::Result<()> {
+        let started = Instant::now();
+        for node in FOUNDERS {
+            loop {
+                let page = self.nodes.get_bytes(node, "/metrics/prometheus").await?;
+                let jobs = metric(&String::from_utf8_lossy(&page), "laneway_dormant_jobs");
+                if jobs == Some(WAITING_JOBS) {
+                    break;
+                }
+                ensure!(
+                    started.elapsed() < STEP_TIMEOUT,
+                    "node {node} has {jobs:?} dormant jobs"
+                );
+                sleep(POLL).await;
+            }
+        }
+        say(format_args!("PASS every node has {WAITING_JOBS} dormant jobs"));
         Ok(())
     }
 

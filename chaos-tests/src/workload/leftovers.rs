@@ -51,7 +51,7 @@ pub(crate) async fn note_leftovers(broker: &mut HttpBroker, node: u16) -> anyhow
 }
 
 /// Sum over all labels; `None` when the metric is not there.
-fn metric(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn metric(text: &str, name: &str) -> Option<u64> {
     let mut sum = None;
     for line in text.lines() {
         let Some(rest) = line

@@ -75,7 +75,12 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     let (scrape, placement) = tokio::join!(Scrape::of(&gateway.node), gateway.node.placement());
     let mut page = Page::default();
     series::node(&mut page, &scrape.status, &scrape.metrics);
-    series::memory(&mut page, gateway.node.memory(), gateway.node.dormant_lanes());
+    series::memory(
+        &mut page,
+        gateway.node.memory(),
+        gateway.node.dormant_lanes(),
+        gateway.node.dormant_jobs(),
+    );
     series::cluster(&mut page, &gateway.node, &scrape.cluster);
     super::placement::metrics(&mut page, &placement);
     super::deployment::series(&mut page, &gateway);

@@ -58,7 +58,7 @@ pub(super) fn node(page: &mut Page, status: &NodeStatus, metrics: &Metrics) {
 }
 
 #[rustfmt::skip]
-pub(super) fn memory(page: &mut Page, account: &MemoryAccount, dormant_lanes: u64) {
+pub(super) fn memory(page: &mut Page, account: &MemoryAccount, dormant_lanes: u64, dormant_jobs: u64) {
     for kind in MemoryKind::ALL {
         page.add_all(&[("kind", kind.as_str())], &[
             ("memory_bytes", account.used_bytes(kind), "Memory that counts towards memory_bytes_max."),
@@ -69,6 +69,7 @@ pub(super) fn memory(page: &mut Page, account: &MemoryAccount, dormant_lanes: u6
         ("memory_stored_bytes_max", account.stored_bytes_max(), "The part of the memory limit that the kinds catalog, partitions and topics share."),
         ("memory_untracked_bytes", account.untracked_bytes(), "Anonymous memory of the process beyond laneway_memory_bytes, such as caches and free pages."),
         ("dormant_lanes", dormant_lanes, "Idle lanes that this node's replicas keep in packed form."),
+        ("dormant_jobs", dormant_jobs, "Waiting, sleeping and dead jobs that this node's replicas keep in packed form."),
     ]);
 }
 

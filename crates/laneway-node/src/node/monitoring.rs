@@ -73,6 +73,12 @@ impl Node {
         self.inner.inspector.watch_retention(self.background()).await;
     }
 
+    /// The dormant jobs in this node's replicas.
+    #[doc(hidden)]
+    pub fn dormant_jobs(&self) -> u64 {
+        self.inner.router.replicas.dormant_jobs()
+    }
+
     /// The dormant lanes in this node's replicas.
     #[doc(hidden)]
     pub fn dormant_lanes(&self) -> u64 {

@@ -172,6 +172,7 @@ pub struct PartitionHandle {
     pub is_at_level_7: AtomicBool,
     pub(crate) is_disk_low: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
+    pub(crate) dormant_jobs: AtomicU64,
     /// The messages that retention last deleted from a message queue. The proposer takes the number.
     #[doc(hidden)]
     pub last_expired: AtomicU64,
@@ -219,6 +220,7 @@ impl PartitionHandle {
             is_disk_low: AtomicBool::new(false),
             last_expired: AtomicU64::new(0),
             dormant_lanes: AtomicU64::new(0),
+            dormant_jobs: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),
             link: Link::new(limits),

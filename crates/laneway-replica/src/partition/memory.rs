@@ -28,6 +28,8 @@ impl Running {
         }
         let dormant = self.machine.dormant_lanes() as u64;
         self.handle.dormant_lanes.store(dormant, Ordering::Relaxed);
+        let jobs = self.machine.messages().dormant_jobs() as u64;
+        self.handle.dormant_jobs.store(jobs, Ordering::Relaxed);
     }
 
     /// What the request may add to the machine.

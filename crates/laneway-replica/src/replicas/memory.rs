@@ -33,6 +33,12 @@ impl Replicas {
         queues
     }
 
+    #[doc(hidden)]
+    pub fn dormant_jobs(&self) -> u64 {
+        let partitions = self.partitions().into_iter();
+        partitions.map(|it| it.dormant_jobs.load(Ordering::Relaxed)).sum()
+    }
+
     pub fn dormant_lanes(&self) -> u64 {
         let partitions = self.partitions().into_iter();
         partitions

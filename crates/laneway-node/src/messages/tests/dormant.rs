@@ -54,6 +54,7 @@ async fn a_full_node_makes_waiting_and_dead_jobs_dormant_if_the_level_allows() {
             .unwrap();
         let dormant = partition.look(|running| running.machine.messages().dormant_jobs());
         assert_eq!(dormant.await, Ok(expected));
+        assert_eq!(fixture.node.dormant_jobs(), expected as u64);
         fixture.node.shutdown().await;
     }
 }

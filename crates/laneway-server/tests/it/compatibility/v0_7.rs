@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::PREFIXES;
 use super::fixture::{Fixture, assert_kept, check_archive_continues, check_data_and_backup};
+use crate::broker::until;
 use crate::http::ctl;
 
 const WAITING_JOBS: usize = 10;
@@ -43,6 +44,8 @@ impl Fixture<'_> {
 async fn data_backup_and_archive_open_whole() {
     check_data_and_backup(7, async |fixture| {
         fixture.check_responses().await;
+        let dormant = async || fixture.admin.metric("prometheus", "laneway_dormant_jobs").await;
+        until(async || dormant().await >= Some(2 * WAITING_JOBS as u64)).await;
         for prefix in PREFIXES {
             fixture.check_dormant_and_sleeping_jobs(prefix).await;
         }
