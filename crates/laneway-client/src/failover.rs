@@ -21,6 +21,7 @@ pub(crate) use any_node::is_read;
 pub use error::LanewayError;
 pub(crate) use error::is_other_site;
 pub(crate) use health::{Health, Status, Tracker};
+pub(crate) use one_address::key_of;
 
 const URL_DEFAULT: &str = "http://127.0.0.1:6632";
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::connections::Connections;
 use crate::error::{ClientError, Refusal};
-use crate::failover::{Health, Status, Tracker, is_other_site, is_read};
+use crate::failover::{Health, Status, Tracker, is_other_site, is_read, key_of};
 use crate::partial::MissingPartitions;
 use crate::path::dot_segment;
 
@@ -329,7 +329,7 @@ impl Client {
         // The box keeps the future of every call small.
         let exchange = Box::pin(self.exchange(request));
         let answer = match &self.tracker {
-            Some(tracker) => tracker.track(!extra.is_zero(), exchange).await?,
+            Some(tracker) => tracker.track(extra, &|| key_of(request(self)), exchange).await?,
             None => exchange.await?,
         };
         if answer.status.is_success() {

@@ -20,11 +20,14 @@ pub const LOST_RECEIVES_MAX: usize = 8;
 /// In a receive, with the value 1: the worker confirms the start of a job's last attempt.
 pub const CONFIRMS_START_HEADER: &str = "x-laneway-confirms-start";
 
-/// In every response of a node that has peers, since 0.7. The value is 1 or [`SILENT_NODE`].
+/// In every response of a node that has peers, since 0.7. The value is 1, [`SILENT_NODE`] or [`ABSENT_NODE`].
 pub const CLUSTER_HEADER: &str = "x-laneway-cluster";
 
 /// In a response of `/livez`: another node has just stopped responding, and a balancer may still lead to it.
 pub const SILENT_NODE: &str = "silent-node";
+
+/// In a response of `/livez`, since 0.8: another node has been silent for over 30 s, perhaps for good.
+pub const ABSENT_NODE: &str = "absent-node";
 
 /// In a receive that confirms starts: the attempt limits that the worker declares, as a form of job names and
 /// numbers. The broker reads the first [`JOB_ATTEMPTS_MAX`].

@@ -14,6 +14,7 @@ from conftest import WAIT, Queue, Request, wait_until
 from test_failover import AVOID, PATIENT, Node
 
 import laneway
+from laneway import _nodes, _one_address
 
 CLUSTER = "x-laneway-cluster"
 PAGES = [b"404 page not found", b'{"error": "Not Found"}', b'{"error": {"code": 404}}']
@@ -35,7 +36,8 @@ def reload(proxy):
     proxy.respond = lambda request: (404, page) if (page := next(pages, None)) else request.forward()
 
 
-def test_a_late_send_is_repeated_only_while_a_node_is_silent(proxy, name):
+@pytest.mark.parametrize("report", ["silent-node", "absent-node"])
+def test_a_late_send_is_repeated_only_while_a_node_is_silent(proxy, name, report):
     proxy.response_headers = {CLUSTER: "1"}
     proxy.freeze(spared=["/livez"])
     with laneway.Client(proxy.url, **PATIENT) as client:
@@ -43,8 +45,43 @@ def test_a_late_send_is_repeated_only_while_a_node_is_silent(proxy, name):
         wait_until(lambda: len(proxy.seen("/livez")) >= 3)
         assert len(proxy.sends()) == 1
         proxy.respond = Request.forward
-        proxy.response_headers = {CLUSTER: "silent-node"}
+        proxy.response_headers = {CLUSTER: report}
         sent.result(WAIT)
+
+
+class AbsentNode:
+    """A client's view of a cluster with an absent node, on a virtual clock."""
+
+    def __init__(self, monkeypatch):
+        self.now = 0
+        monkeypatch.setattr(_one_address, "monotonic", lambda: self.now)
+        self.nodes = _nodes.Nodes(["url"], set(), None)
+        self.nodes.all[0].endpoint.is_cluster = True
+
+    def moves(self, body, seconds, wait=0):
+        """Whether a request is repeated before its response, which takes so long."""
+        attempt = _nodes.Attempt(self.nodes.all[0], lambda: None, wait, ("/", body), self.now)
+        attempt.node.attempts.add(attempt)
+        self.now += seconds
+        self.nodes.one_address.on_report("absent-node")
+        self.nodes.end(attempt, _nodes.Health.UP)
+        return attempt.is_aborted
+
+
+def test_quick_requests_move_as_soon_as_ever_and_a_slow_one_ends(monkeypatch):
+    client = AbsentNode(monkeypatch)
+    for _ in range(6):
+        assert client.moves(b"slow", 5)
+        for _ in range(20):
+            assert client.moves(b"quick", 0.75)
+            assert not client.moves(b"quick", 0)
+    assert not any(client.moves(b"slow", 5) for _ in range(20))
+
+
+def test_an_absent_node_moves_long_polls_only_after_one_has_hung(monkeypatch):
+    client = AbsentNode(monkeypatch)
+    moves = [client.moves(b"", seconds, wait=20) for seconds in (20, 21, 1, 20, 20)]
+    assert moves == [False, True, True, True, False]
 
 
 @pytest.mark.parametrize(

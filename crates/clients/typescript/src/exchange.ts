@@ -10,7 +10,7 @@ export interface Response {
   readonly asksToAvoid: boolean;
   /** It also closes this connection. */
   readonly closes: boolean;
-  /** Set if the node has peers. In a probe it is `silent-node` if one has just stopped responding. */
+  /** Set if the node has peers. In a probe it is `silent-node` or `absent-node` if one does not respond. */
   readonly cluster: string | undefined;
 }
 

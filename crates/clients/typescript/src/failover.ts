@@ -4,6 +4,7 @@ import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promi
 
 import type { Endpoint, Health, Probe } from './endpoint.js';
 import type { Exchange } from './exchange.js';
+import type { Attempt } from './lateness.js';
 import { LONG_POLL_LATE_MS, OneAddress } from './one-address.js';
 
 const TICK_MS = 50;
@@ -17,10 +18,10 @@ const RECHECK_MAX_MS = 5_000;
 const IDLE_MS = 10_000;
 const BACKGROUND = { ref: false };
 
-export interface InFlight {
+export interface InFlight extends Attempt {
   readonly exchange: Exchange;
-  readonly startedAt: number;
-  readonly isLongPoll: boolean;
+  /** The length of a long poll, or 0. */
+  readonly waitMs: number;
   /** Whether its caller can safely repeat it at another node. */
   readonly canMove: boolean;
 }
@@ -60,8 +61,8 @@ class Node {
     // The responses of a node that is down are no reason to leave requests there.
     const quietSince = this.isUp ? Math.max(this.checkedAt, this.respondedAt) : this.checkedAt;
     if (now - quietSince < LATE_MS) return false;
-    for (const { startedAt, isLongPoll } of this.requests) {
-      if (now - Math.max(quietSince, startedAt) >= (isLongPoll ? LONG_POLL_LATE_MS : LATE_MS)) return true;
+    for (const { startedAt, waitMs } of this.requests) {
+      if (now - Math.max(quietSince, startedAt) >= (waitMs > 0 ? LONG_POLL_LATE_MS : LATE_MS)) return true;
     }
     return false;
   }
@@ -125,6 +126,10 @@ export class Failover {
     this.#node(index).requests.add(request);
     this.#usedAt = request.startedAt;
     this.#timer ??= setInterval(() => this.#tick(), TICK_MS).unref();
+  }
+
+  onResponse(request: InFlight): void {
+    this.#oneAddress?.onResponse(request);
   }
 
   unwatch(index: number, request: InFlight): void {

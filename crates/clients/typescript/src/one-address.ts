@@ -10,17 +10,14 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import type { Endpoint } from './endpoint.js';
 import type { Exchange } from './exchange.js';
 import type { InFlight } from './failover.js';
+import { LATE_MS, Lateness } from './lateness.js';
 
 /** A probe may reach the silent node too, so the next one does not wait for it. */
 const PROBE_INTERVAL_MS = 250;
-/** While a node is silent, a request is repeated after this time. */
-const LATE_MS = 500;
-/** The same for a long poll, and for a first request. Also the interval of the probes for long polls. */
+/** When a long poll or a first request is late. Also the interval of the probes for long polls. */
 export const LONG_POLL_LATE_MS = 1_000;
-/** Each round of repeats makes the next wait longer, so that requests end even if the other nodes are slow. */
-const LATE_STEP_MS = 100;
-/** As long as the cluster reports one silence. */
-const SILENCE_MS = 30_000;
+/** How long a report, a late request, and a sign that the address leads to a hung node are remembered. */
+const MEMORY_MS = 30_000;
 
 export class OneAddress {
   readonly #endpoint: Endpoint;
@@ -29,7 +26,9 @@ export class OneAddress {
   #probedAt = -Infinity;
   #hasResponse = false;
   #reportedAt = -Infinity;
-  #lateMs = LATE_MS;
+  #hungAt = -Infinity;
+  #slowAt = -Infinity;
+  #lateness = new Lateness();
 
   constructor(endpoint: Endpoint, requests: ReadonlySet<InFlight>) {
     this.#endpoint = endpoint;
@@ -39,18 +38,21 @@ export class OneAddress {
   tick(now: number): void {
     // They would keep the process alive.
     if (this.#requests.size === 0) for (const probe of this.#probes) probe.abandon();
-    if (now - this.#reportedAt > SILENCE_MS) this.#lateMs = LATE_MS;
     if (this.#endpoint.isCluster === false) return;
-    const isDue = ({ isLongPoll }: InFlight): boolean =>
-      now - this.#probedAt >= (isLongPoll && this.#hasResponse ? LONG_POLL_LATE_MS : PROBE_INTERVAL_MS);
+    const isDue = ({ waitMs }: InFlight): boolean =>
+      now - this.#probedAt >= (waitMs > 0 && this.#hasResponse ? LONG_POLL_LATE_MS : PROBE_INTERVAL_MS);
     if (this.#late(now).some(isDue)) void this.#probe(now);
   }
 
+  onResponse(request: InFlight): void {
+    if (request.startedAt - this.#slowAt < MEMORY_MS) this.#lateness.onResponse(request, performance.now());
+  }
+
   #late(now: number): InFlight[] {
-    const lateMs = this.#endpoint.isCluster ? this.#lateMs : LONG_POLL_LATE_MS;
+    const lateMs = this.#endpoint.isCluster ? LATE_MS : LONG_POLL_LATE_MS;
     return [...this.#requests].filter(
-      ({ exchange, canMove, startedAt, isLongPoll }) =>
-        (canMove || !exchange.isSent) && now - startedAt >= (isLongPoll ? LONG_POLL_LATE_MS : lateMs),
+      ({ exchange, canMove, startedAt, waitMs }) =>
+        (canMove || !exchange.isSent) && now - startedAt >= (waitMs > 0 ? LONG_POLL_LATE_MS : lateMs),
     );
   }
 
@@ -62,22 +64,34 @@ export class OneAddress {
     this.#probes.add(probe);
     const response = await probe.response.catch(() => undefined);
     this.#probes.delete(probe);
-    if (!response) return;
+    if (!response) {
+      if (performance.now() - now >= LONG_POLL_LATE_MS) this.#hungAt = performance.now();
+      return;
+    }
     this.#hasResponse = true;
     if (response.status === 200) this.#endpoint.isCluster ??= response.cluster !== undefined;
-    if (response.cluster !== 'silent-node') return;
+    if (response.cluster !== 'silent-node' && response.cluster !== 'absent-node') return;
     // By then undici has freed the probe's connection.
     await nextTurn();
-    this.#moveLate();
+    this.#moveLate(response.cluster === 'absent-node');
   }
 
-  #moveLate(): void {
+  #moveLate(isAbsent: boolean): void {
     const now = performance.now();
-    // Idle connections lead there too.
-    if (now - this.#reportedAt > SILENCE_MS) this.#endpoint.renew();
-    this.#reportedAt = now;
+    if (!isAbsent) {
+      // Idle connections lead there too.
+      if (now - this.#reportedAt > MEMORY_MS) this.#endpoint.renew();
+      this.#reportedAt = now;
+    }
     const late = this.#late(now);
-    if (late.some(({ isLongPoll }) => !isLongPoll)) this.#lateMs += LATE_STEP_MS;
-    for (const { exchange } of late) exchange.abandon();
+    const polls = late.filter(({ waitMs }) => waitMs > 0);
+    if (polls.some(({ startedAt, waitMs }) => now - startedAt >= waitMs + LONG_POLL_LATE_MS)) this.#hungAt = now;
+    // A node that is gone for good must not restart long polls for ever.
+    if (!isAbsent || now - this.#hungAt < MEMORY_MS) for (const { exchange } of polls) exchange.abandon();
+    const others = late.filter(({ waitMs }) => waitMs === 0);
+    if (others.length === 0) return;
+    if (now - this.#slowAt > MEMORY_MS) this.#lateness = new Lateness();
+    this.#slowAt = now;
+    for (const { exchange } of this.#lateness.select(others, now)) exchange.abandon();
   }
 }

@@ -347,7 +347,8 @@ export class Transport {
     const inFlight = {
       exchange,
       startedAt: performance.now(),
-      isLongPoll: Boolean(request.waitMs),
+      request: options,
+      waitMs: request.waitMs ?? 0,
       canMove: !request.isPinned,
     };
     failover?.watch(index, inFlight);
@@ -356,6 +357,7 @@ export class Transport {
     try {
       const response = await exchange.response;
       failover?.note(index, healthOf(response));
+      failover?.onResponse(inFlight);
       node.connectFailure = undefined;
       this.#hasWarned = false;
       return response;

@@ -5,7 +5,9 @@ import { appendFileSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 
+import { OneAddress } from '../dist/one-address.js';
 import { connect, isSend, startProxy, until } from './support.mjs';
 
 const isProbe = ({ path }) => path === '/livez';
@@ -21,6 +23,41 @@ test('a late send is repeated only while a node is silent', async (t) => {
   assert.equal(proxy.requests.filter(isSend).length, 1);
   cluster = 'silent-node';
   await sent;
+});
+
+/** Tells, on a virtual clock, whether a request is repeated before its response while a node is absent. */
+function absentNode(t) {
+  let now = 0;
+  t.mock.method(performance, 'now', () => now);
+  const requests = new Set();
+  const startProbe = () => ({ response: Promise.resolve({ status: 200, cluster: 'absent-node' }) });
+  const address = new OneAddress({ isCluster: true, startProbe }, requests);
+  return async (body, ms, waitMs = 0) => {
+    const exchange = { abandon: () => requests.clear() };
+    const request = { exchange, request: { path: '/', body }, startedAt: now, waitMs, canMove: true };
+    requests.add(request);
+    address.tick((now += ms));
+    await nextTurn().then(nextTurn);
+    if (!requests.delete(request)) return true;
+    address.onResponse(request);
+    return false;
+  };
+}
+
+test('quick requests move as soon as ever, and a slow one ends', async (t) => {
+  const moves = absentNode(t);
+  for (let repeats = 0; repeats < 6; repeats++) {
+    assert(await moves('slow', 5_000));
+    for (let sends = 0; sends < 20; sends++) assert((await moves('quick', 750)) && !(await moves('quick', 0)));
+  }
+  for (let sends = 0; sends < 20; sends++) assert(!(await moves('slow', 5_000)));
+});
+
+test('an absent node moves long polls only after one has hung', async (t) => {
+  const moves = absentNode(t);
+  const moved = [];
+  for (const seconds of [20, 21, 1, 20, 20]) moved.push(await moves('', seconds * 1000, 20_000));
+  assert.deepEqual(moved, [false, true, true, true, false]);
 });
 
 test('a node that cannot serve loses its connection', async (t) => {

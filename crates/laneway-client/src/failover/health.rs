@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::one_address::OneAddress;
+use super::one_address::{OneAddress, RequestKey};
 use crate::transport::Answer;
 use crate::{Client, ClientError};
 
@@ -239,14 +239,16 @@ pub(crate) struct Tracker {
 impl Tracker {
     pub(crate) async fn track(
         &self,
-        is_long_poll: bool,
+        wait: Duration,
+        key: RequestKey<'_>,
         exchange: impl Future<Output = Result<Answer, ClientError>>,
     ) -> Result<Answer, ClientError> {
         if let [only] = &self.health.clients[..] {
+            let started = Instant::now();
             return tokio::select! {
                 biased;
-                result = exchange => result,
-                () = Box::pin(self.health.one_address.until_stuck(only, is_long_poll)), if self.may_abort => {
+                result = exchange => result.inspect(|_| self.health.one_address.on_response(key, started)),
+                () = Box::pin(self.health.one_address.until_stuck(only, wait, key)), if self.may_abort => {
                     Err(ClientError::NoAnswer {
                         url: only.base().to_owned(),
                         reason: "a node of the cluster has stopped responding".to_owned(),
@@ -255,7 +257,7 @@ impl Tracker {
             };
         }
         let aborted = pin!(self.health.aborts[self.node].notified());
-        let in_flight = InFlight::begin(self, is_long_poll);
+        let in_flight = InFlight::begin(self, !wait.is_zero());
         let result = tokio::select! {
             biased;
             result = exchange => result,

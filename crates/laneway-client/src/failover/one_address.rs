@@ -3,30 +3,32 @@
 //! The client cannot know where a connection leads. So while a response is late, it asks on another
 //! connection whether a node is silent. A cluster that is only slow says no, and gets no repeated work.
 
+mod lateness;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use laneway_wire::failover::{CLUSTER_HEADER, SILENT_NODE};
+use laneway_wire::failover::{ABSENT_NODE, CLUSTER_HEADER, SILENT_NODE};
+use reqwest::{Body, RequestBuilder};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use self::lateness::{LATE, Lateness};
 use crate::Client;
 
 /// A probe may reach the silent node too, so the next one does not wait for it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// While a node is silent, a request is repeated after this time.
-const LATE: Duration = Duration::from_millis(500);
-
-/// The same for a long poll, and for a first request. Also the interval of the probes for long polls.
+/// When a long poll or a first request is late. Also the interval of the probes for long polls.
 pub(super) const LONG_POLL_LATE: Duration = Duration::from_secs(1);
 
-/// Each round of repeats makes the next wait longer, so that requests end even if the other nodes are slow.
-const LATE_STEP: Duration = Duration::from_millis(100);
+/// How long a late request, and a sign that the address leads to a hung node, are remembered.
+const MEMORY: Duration = Duration::from_secs(30);
 
-/// As long as the cluster reports one silence.
-const LATE_RESET: Duration = Duration::from_secs(30);
+/// Hashes a request's URL and body.
+pub(super) type RequestKey<'a> = &'a (dyn Fn() -> u64 + Sync);
 
 #[derive(Default)]
 pub(super) struct OneAddress {
@@ -38,15 +40,18 @@ pub(super) struct OneAddress {
 struct State {
     probed_at: Option<Instant>,
     has_response: bool,
-    /// What the latest report adds to [`LATE`].
-    extra: Duration,
-    /// What the next will add, and when a request last moved.
-    moved: Option<(Duration, Instant)>,
+    /// Whether the latest report was of a node that may be gone for good.
+    is_absent: bool,
+    hung_at: Option<Instant>,
+    slow_at: Option<Instant>,
+    lateness: Lateness,
 }
 
 impl OneAddress {
-    /// Returns when the request that starts now should be repeated on another connection.
-    pub(super) async fn until_stuck(self: &Arc<Self>, client: &Client, is_long_poll: bool) {
+    /// Returns when the request that starts now should be repeated on another connection. A long poll has a
+    /// `wait`.
+    pub(super) async fn until_stuck(self: &Arc<Self>, client: &Client, wait: Duration, key: RequestKey<'_>) {
+        let is_long_poll = !wait.is_zero();
         let started = Instant::now();
         let is_first = client.connections.is_cluster().is_none();
         sleep(if is_long_poll || is_first {
@@ -55,23 +60,49 @@ impl OneAddress {
             LATE
         })
         .await;
+        let mut known_key = None;
         while client.connections.is_cluster() != Some(false) {
             let reported = self.silence_reported.notified();
             self.probe_if_due(client, is_long_poll);
-            if timeout(PROBE_INTERVAL, reported).await.is_ok() && (is_long_poll || self.try_move(started)) {
+            if timeout(PROBE_INTERVAL, reported).await.is_err() {
+                continue;
+            }
+            let moves = if is_long_poll {
+                self.try_move_poll(started.elapsed().saturating_sub(wait))
+            } else {
+                self.try_move(*known_key.get_or_insert_with(key), started.elapsed())
+            };
+            if moves {
                 return;
             }
         }
         std::future::pending::<()>().await;
     }
 
-    fn try_move(&self, started: Instant) -> bool {
-        let mut state = self.state();
-        let is_late = started.elapsed() >= LATE + state.extra;
-        if is_late {
-            state.moved = Some((state.extra + LATE_STEP, Instant::now()));
+    pub(super) fn on_response(&self, key: RequestKey<'_>, started: Instant) {
+        let state = self.state();
+        if state.lateness.expects_repeats() && is_recent(state.slow_at) {
+            drop(state);
+            let key = key();
+            self.state().lateness.on_response(key, started.elapsed());
         }
-        is_late
+    }
+
+    fn try_move(&self, key: u64, waited: Duration) -> bool {
+        let mut state = self.state();
+        if !is_recent(state.slow_at.replace(Instant::now())) {
+            state.lateness = Lateness::default();
+        }
+        state.lateness.try_move(key, waited)
+    }
+
+    /// A node that is gone for good must not restart long polls for ever.
+    fn try_move_poll(&self, overdue: Duration) -> bool {
+        let mut state = self.state();
+        if overdue >= LONG_POLL_LATE {
+            state.hung_at = Some(Instant::now());
+        }
+        !state.is_absent || is_recent(state.hung_at)
     }
 
     fn probe_if_due(self: &Arc<Self>, client: &Client, is_long_poll: bool) {
@@ -89,7 +120,11 @@ impl OneAddress {
     }
 
     async fn probe(self: Arc<Self>, client: Client) {
-        let Ok(response) = client.liveness_request().timeout(PROBE_TIMEOUT).send().await else {
+        let result = client.liveness_request().timeout(PROBE_TIMEOUT).send().await;
+        if result.as_ref().is_err_and(reqwest::Error::is_timeout) {
+            self.state().hung_at = Some(Instant::now());
+        }
+        let Ok(response) = result else {
             return;
         };
         let header = response.headers().get(CLUSTER_HEADER).cloned();
@@ -100,14 +135,41 @@ impl OneAddress {
         drop(response.bytes().await);
         let mut state = self.state();
         state.has_response = true;
-        if header.is_some_and(|value| value == SILENT_NODE) {
-            let recent = state.moved.filter(|(_, at)| at.elapsed() < LATE_RESET);
-            state.extra = recent.map_or(Duration::ZERO, |(extra, _)| extra);
+        if let Some(report) = header.filter(|value| value == SILENT_NODE || value == ABSENT_NODE) {
+            state.is_absent = report == ABSENT_NODE;
+            state.lateness.start_round();
             self.silence_reported.notify_waiters();
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn key_of(request: RequestBuilder) -> u64 {
+    request.build().map_or(0, |request| {
+        let body = request.body().and_then(Body::as_bytes).unwrap_or_default();
+        xxh3_64_with_seed(body, xxh3_64(request.url().as_str().as_bytes()))
+    })
+}
+
+fn is_recent(at: Option<Instant>) -> bool {
+    at.is_some_and(|at| at.elapsed() < MEMORY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn absent_node_moves_long_polls_only_after_one_has_hung() {
+        let address = OneAddress::default();
+        address.state().is_absent = true;
+        assert!(!address.try_move_poll(Duration::ZERO));
+        assert!(address.try_move_poll(LONG_POLL_LATE));
+        assert!(address.try_move_poll(Duration::ZERO));
+        sleep(MEMORY).await;
+        assert!(!address.try_move_poll(Duration::ZERO));
     }
 }

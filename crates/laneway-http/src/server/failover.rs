@@ -7,7 +7,7 @@ use laneway_node::access::Permission;
 use laneway_node::internal::{Avoid, ReceiveIds};
 use laneway_node::{ErrorClass, ErrorCode, RequestError};
 use laneway_wire::failover::{
-    AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX,
+    ABSENT_NODE, AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX,
     RECEIVE_ID_HEADER, SILENT_NODE,
 };
 use laneway_wire::queues::IDEMPOTENCY_KEY_HEADER;
@@ -71,8 +71,13 @@ pub(super) async fn reject_without_quorum(request: Request) -> Response {
 /// Tells a client with one address that a new connection may lead to another node, and when to make one.
 pub(super) fn describe_cluster(gateway: &Gateway, is_probe: bool, response: &mut Response) {
     if gateway.node.has_peers() {
-        let is_silent = is_probe && gateway.node.has_silent_peer();
-        let value = HeaderValue::from_static(if is_silent { SILENT_NODE } else { "1" });
+        let value = HeaderValue::from_static(if is_probe && gateway.node.has_silent_peer() {
+            SILENT_NODE
+        } else if is_probe && gateway.node.has_absent_peer() {
+            ABSENT_NODE
+        } else {
+            "1"
+        });
         let name = const { HeaderName::from_static(CLUSTER_HEADER) };
         response.headers_mut().insert(name, value);
     }

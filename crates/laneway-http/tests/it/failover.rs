@@ -150,7 +150,7 @@ async fn node_with_a_low_disk_forwards_sends_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn probe_reports_a_silent_node_for_a_limited_time() {
+async fn probe_reports_a_silent_node_until_it_returns() {
     let cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
     let broker = Broker::serve(cluster.node(0)).await;
     let reports =
@@ -160,7 +160,10 @@ async fn probe_reports_a_silent_node_for_a_limited_time() {
     eventually(async || reports("/livez", "silent-node").await.then_some(())).await;
     assert!(reports("/no-such-route", "1").await);
     tokio::time::sleep(std::time::Duration::from_secs(30)).await;
-    assert!(reports("/livez", "1").await);
+    // Clients of 0.7 restart their long polls for as long as they see the first value.
+    assert!(reports("/livez", "absent-node").await);
+    cluster.isolate(&[]);
+    eventually(async || reports("/livez", "1").await.then_some(())).await;
 }
 
 #[tokio::test(start_paused = true)]

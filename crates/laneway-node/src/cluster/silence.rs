@@ -7,8 +7,8 @@ use super::Cluster;
 /// About three pings.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 
-/// By then a balancer's health check has removed the node.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// After this time the peer may be gone for good, so clients stop restarting their long polls.
+const RECENT_MAX: Duration = Duration::from_secs(30);
 
 impl Cluster {
     pub(crate) fn has_peers(&self) -> bool {
@@ -17,6 +17,15 @@ impl Cluster {
     }
 
     pub(crate) fn has_silent_peer(&self) -> bool {
+        self.any_silent_peer(|node| self.router.liveness.answered_within(node, RECENT_MAX))
+    }
+
+    /// This includes a peer that was already silent when this node started.
+    pub(crate) fn has_absent_peer(&self) -> bool {
+        self.any_silent_peer(|node| !self.router.liveness.answered_within(node, RECENT_MAX))
+    }
+
+    fn any_silent_peer(&self, counts: impl Fn(u16) -> bool) -> bool {
         let Some(peers) = &self.router.peers else {
             return false;
         };
@@ -27,9 +36,7 @@ impl Cluster {
         peers.nodes().any(|node| {
             // A process that has ended holds no requests.
             let is_gone = peers.view(node).is_some_and(|view| view.borrow().gone);
-            !is_gone
-                && liveness.answered_within(node, SILENCE_MAX)
-                && !liveness.answered_within(node, SILENCE_MIN)
+            !is_gone && counts(node) && !liveness.answered_within(node, SILENCE_MIN)
         })
     }
 }

@@ -14,6 +14,7 @@ use crate::api::{GroupDigest, GroupStatus, Metrics, NodeStatus, Readiness, Reque
 use crate::cluster::advice::Avoid;
 use crate::process;
 use crate::routing::FAIL_FAST;
+use crate::routing::liveness::SILENT_AFTER;
 
 /// Longest wait for the leaders' word on the queues.
 const GAUGES_WAIT: Duration = Duration::from_millis(500);
@@ -60,6 +61,12 @@ impl Node {
     #[doc(hidden)]
     pub fn has_silent_peer(&self) -> bool {
         self.inner.cluster.has_silent_peer()
+    }
+
+    /// Whether another node has been silent for so long that it may be gone for good.
+    #[doc(hidden)]
+    pub fn has_absent_peer(&self) -> bool {
+        self.inner.started.elapsed() > SILENT_AFTER && self.inner.cluster.has_absent_peer()
     }
 
     /// Why clients should use another node, if they should. Cheap enough for every request.

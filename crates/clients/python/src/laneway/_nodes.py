@@ -51,9 +51,16 @@ class Attempt:
     node: Node
     # Called in the event loop. `None` if the request is not safe to repeat.
     abort: Callable[[], object] | None
-    is_poll: bool
+    # The length of a long poll, or 0.
+    wait: float
+    # Its path and body, by which a repeat is recognized.
+    request: tuple[str, bytes | None] | None = field(default=None, repr=False)
     started: float = field(default_factory=monotonic)
     is_aborted: bool = False
+
+    @property
+    def is_poll(self) -> bool:
+        return self.wait > 0
 
     @property
     def late_seconds(self) -> float:
@@ -158,10 +165,12 @@ class Nodes:
         node.attempts.discard(attempt)
         if attempt.is_aborted:
             return
+        if self.one_address and health is Health.UP:
+            self.one_address.on_response(attempt)
         if health is not None:
             self._observe(node, health)
         elif not node.abandoned:
-            node.abandoned = Attempt(node, None, attempt.is_poll, attempt.started)
+            node.abandoned = Attempt(node, None, attempt.wait, started=attempt.started)
 
     async def close(self) -> None:
         self._is_closed = True

@@ -21,14 +21,43 @@ _PROBE_INTERVAL = 0.25
 _LATE_SECONDS = 0.5
 # The same for a long poll, and for a first request. Also the interval of the probes for long polls.
 POLL_LATE_SECONDS = 1.0
-# Each round of repeats makes the next wait longer, so that requests end even if the other nodes are slow.
 _LATE_STEP = 0.1
-# As long as the cluster reports one silence.
-_SILENCE_SECONDS = 30.0
+# How long a report, a late request, and a sign that the address leads to a hung node are remembered.
+_MEMORY_SECONDS = 30.0
+# A request that is not repeated in the same form leaves its entry behind.
+_REQUESTS_MAX = 4096
+
+
+class Lateness:
+    """How long a request waits before it is repeated, while a node is silent."""
+
+    def __init__(self) -> None:
+        # It grows with each round of repeats, in case all nodes are slow.
+        self._shared = _LATE_SECONDS
+        # It doubles with each repeat, so that a slow request ends also among quick ones.
+        self._own: dict[int, float] = {}
+
+    def select(self, attempts: list[Attempt], now: float) -> list[Attempt]:
+        """Returns those to repeat in this round."""
+        late = [each for each in attempts if now - each.started >= max(self._shared, self._own_of(each))]
+        if late:
+            self._shared += _LATE_STEP
+        if len(self._own) >= _REQUESTS_MAX:
+            self._own.clear()
+        self._own.update({hash(each.request): 2 * self._own_of(each) for each in late})
+        return late
+
+    def on_response(self, attempt: Attempt, now: float) -> None:
+        """A repeat shows how long a node that works takes."""
+        if self._own and self._own.pop(hash(attempt.request), None):
+            self._shared = max(_LATE_SECONDS, 2 * (now - attempt.started))
+
+    def _own_of(self, attempt: Attempt) -> float:
+        return self._own.get(hash(attempt.request), _LATE_STEP)
 
 
 class OneAddress:
-    """It runs in the event loop."""
+    """It runs in the event loop, except for `on_response`."""
 
     def __init__(self, node: Node, probe: Callable[[Node], Awaitable[object]]) -> None:
         self._node, self._send_probe = node, probe
@@ -36,7 +65,9 @@ class OneAddress:
         self._probed_at = -math.inf
         self._has_response = False
         self._reported_at = -math.inf
-        self._late_seconds = _LATE_SECONDS
+        self._hung_at = -math.inf
+        self._slow_at = -math.inf
+        self._lateness = Lateness()
 
     def watch(self, now: float) -> float:
         """Probes if a response is late. Returns when to look again."""
@@ -52,18 +83,33 @@ class OneAddress:
         probe.add_done_callback(self.probes.discard)
         return now + _PROBE_INTERVAL
 
-    def on_silent_node(self) -> None:
+    def on_report(self, report: str | None) -> None:
+        """Takes what a probe says of the cluster."""
+        if report not in ("silent-node", "absent-node"):
+            return
         now = monotonic()
-        if now - self._reported_at > _SILENCE_SECONDS:
-            self._late_seconds = _LATE_SECONDS
-            # Idle connections lead there too.
-            self._node.endpoint.renew()
-        self._reported_at = now
+        if report == "silent-node":
+            if now - self._reported_at > _MEMORY_SECONDS:
+                # Idle connections lead there too.
+                self._node.endpoint.renew()
+            self._reported_at = now
         late = [each for each in self._movable() if now >= self._late_at(each)]
-        if not all(each.is_poll for each in late):
-            self._late_seconds += _LATE_STEP
-        for attempt in late:
+        polls = [each for each in late if each.is_poll]
+        if any(now >= self._late_at(each) + each.wait for each in polls):
+            self._hung_at = now
+        # A node that is gone for good must not restart long polls for ever.
+        moved = polls if report == "silent-node" or now - self._hung_at < _MEMORY_SECONDS else []
+        if others := [each for each in late if not each.is_poll]:
+            if now - self._slow_at > _MEMORY_SECONDS:
+                self._lateness = Lateness()
+            self._slow_at = now
+            moved += self._lateness.select(others, now)
+        for attempt in moved:
             attempt.move()
+
+    def on_response(self, attempt: Attempt) -> None:
+        if attempt.started - self._slow_at < _MEMORY_SECONDS:
+            self._lateness.on_response(attempt, monotonic())
 
     def _movable(self) -> list[Attempt]:
         return [each for each in self._node.attempts.copy() if each.abort]
@@ -71,8 +117,7 @@ class OneAddress:
     def _late_at(self, attempt: Attempt) -> float:
         if attempt.is_poll or self._node.endpoint.is_cluster is None:
             return attempt.started + POLL_LATE_SECONDS
-        is_recent = attempt.started - self._reported_at <= _SILENCE_SECONDS
-        return attempt.started + (self._late_seconds if is_recent else _LATE_SECONDS)
+        return attempt.started + _LATE_SECONDS
 
     def _probe_at(self, attempt: Attempt) -> float:
         interval = POLL_LATE_SECONDS if attempt.is_poll and self._has_response else _PROBE_INTERVAL
@@ -81,3 +126,5 @@ class OneAddress:
     async def _probe(self) -> None:
         if await self._send_probe(self._node) is not None:
             self._has_response = True
+        else:
+            self._hung_at = monotonic()

@@ -293,7 +293,7 @@ class Transport:
         is_text: bool = False,
         also_ok: int | None = None,
         is_idempotent: bool = True,
-        is_poll: bool = False,
+        wait: float = 0,
         is_optional: bool = False,
     ) -> Any:
         """Makes one attempt of at most `seconds`, and returns the JSON body or `None`.
@@ -310,7 +310,7 @@ class Transport:
         pool = pools.acquire(node.endpoint)
         seconds = seconds or self.settings.timeout
         cancellation = _Cancellation(seconds)
-        attempt = Attempt(node, cancellation.request if is_idempotent else None, is_poll)
+        attempt = Attempt(node, cancellation.request if is_idempotent else None, wait, (path, body))
         health: Health | None = None
         self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
@@ -378,8 +378,8 @@ class Transport:
             pools.release(pool)
         if response.status == 200 and node.endpoint.is_cluster is None:
             node.endpoint.on_broker_response(response.headers)
-        if self.nodes.one_address and response.headers.get(CLUSTER_HEADER) == "silent-node":
-            self.nodes.one_address.on_silent_node()
+        if self.nodes.one_address:
+            self.nodes.one_address.on_report(response.headers.get(CLUSTER_HEADER))
         return health_of(response.status, AVOID_HEADER in response.headers)
 
     def _connect_error(self, node: Node, pool: Pool, cause: BaseException) -> LanewayError | None:
@@ -480,7 +480,7 @@ class Transport:
             seconds = wait + self.settings.attempt_timeout
             try:
                 return await self.request(
-                    method, path, content, seconds=seconds, is_poll=True, is_optional=is_optional
+                    method, path, content, seconds=seconds, wait=wait, is_optional=is_optional
                 )
             except LanewayError as error:
                 if not _errors.is_worth_retrying(error):

@@ -15,6 +15,7 @@ use crate::proxy::{Action, Proxy};
 
 const HEALTHY: Action = Action::Header("x-laneway-cluster: 1\r\n");
 const SILENT: Action = Action::Header("x-laneway-cluster: silent-node\r\n");
+const ABSENT: Action = Action::Header("x-laneway-cluster: absent-node\r\n");
 
 async fn balanced(url: &str) -> (Arc<Proxy>, Cluster) {
     let proxy = Proxy::start(url, |_| ()).await;
@@ -47,8 +48,11 @@ async fn late_send_is_repeated_only_while_a_node_is_silent() {
     let sent = producer.enqueue(message()).await.unwrap();
     until(async || proxy.count("/livez") >= 3).await;
     assert_eq!(proxy.count("/push"), 1);
-    report(SILENT);
-    until(async || proxy.count("/push") > 1).await;
+    for silence in [ABSENT, SILENT] {
+        report(silence);
+        let before = proxy.count("/push");
+        until(async || proxy.count("/push") > before).await;
+    }
     proxy.set_rule(|_, _| HEALTHY);
     assert_eq!(ends(sent).await.unwrap().offset, 0);
 }

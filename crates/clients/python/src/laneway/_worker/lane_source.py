@@ -89,7 +89,7 @@ class LaneSource:
                     path,
                     headers=self._headers | ids,
                     seconds=seconds,
-                    is_poll=wait > 0,
+                    wait=wait,
                     node=self._transport.nodes.after_current(offset),
                 )
             popped = response["messages"] if response else []

@@ -78,7 +78,7 @@ class MessageSource:
                 msgspec.json.encode(body),
                 headers=self._headers | ids,
                 seconds=seconds,
-                is_poll=wait > 0,
+                wait=wait,
                 node=self._transport.nodes.after_current(offset),
             )
         if response["messages"]:
