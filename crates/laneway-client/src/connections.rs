@@ -1,12 +1,15 @@
 //! The connections to one address. A balancer or a DNS name can lead each new one to another node.
 
+mod resolver;
+
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use reqwest::Certificate;
 use tokio::time::Instant;
 
+use self::resolver::Resolver;
 use crate::pem::normalize_pem;
 
 /// Longest wait for a connection.
@@ -25,6 +28,7 @@ const ADVISED_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const MISROUTED_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Connections {
+    pub(crate) resolver: Resolver,
     is_https: bool,
     ca_file: Option<PathBuf>,
     state: Mutex<State>,
@@ -50,16 +54,18 @@ impl Connections {
         };
         // A pipe can be read only once.
         let ca_file = ca_file.filter(|path| path.is_file());
+        let resolver = Resolver::default();
         Some(Self {
             is_https,
             ca_file: ca_file.and_then(|path| std::path::absolute(path).ok()),
             state: Mutex::new(State {
-                pool: builder(is_https, &roots).build().ok()?,
+                pool: builder(is_https, &roots, &resolver).build().ok()?,
                 roots,
                 renewed_at: None,
                 is_cluster: None,
                 misrouted_since: None,
             }),
+            resolver,
         })
     }
 
@@ -68,7 +74,7 @@ impl Connections {
     }
 
     pub(crate) fn builder(&self) -> reqwest::ClientBuilder {
-        builder(self.is_https, &self.state().roots)
+        builder(self.is_https, &self.state().roots, &self.resolver)
     }
 
     pub(crate) fn is_cluster(&self) -> Option<bool> {
@@ -110,6 +116,7 @@ impl Connections {
     }
 
     fn renew_every(&self, interval: Duration) {
+        self.resolver.demote();
         let mut state = self.state();
         if state.renewed_at.is_some_and(|at| at.elapsed() < interval) {
             return;
@@ -119,7 +126,7 @@ impl Connections {
         let pem = self.ca_file.as_ref().and_then(|path| std::fs::read(path).ok());
         let roots = pem.and_then(|pem| parse_roots(&pem));
         let roots = roots.unwrap_or_else(|| state.roots.clone());
-        if let Ok(pool) = builder(self.is_https, &roots).build() {
+        if let Ok(pool) = builder(self.is_https, &roots, &self.resolver).build() {
             state.pool = pool;
             state.roots = roots;
         }
@@ -135,9 +142,10 @@ fn parse_roots(pem: &[u8]) -> Option<Vec<Certificate>> {
     (!roots.is_empty()).then_some(roots)
 }
 
-fn builder(is_https: bool, roots: &[Certificate]) -> reqwest::ClientBuilder {
+fn builder(is_https: bool, roots: &[Certificate], resolver: &Resolver) -> reqwest::ClientBuilder {
     let builder = reqwest::Client::builder()
         .user_agent(concat!("laneway-rust/", env!("CARGO_PKG_VERSION")))
+        .dns_resolver(Arc::new(resolver.clone()))
         .connect_timeout(CONNECT_WAIT)
         .pool_idle_timeout(IDLE_MAX)
         .https_only(is_https)

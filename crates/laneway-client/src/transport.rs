@@ -384,8 +384,10 @@ impl Client {
             self.connections.on_broker_response(answer.is_cluster);
             if status == 507 && answer.is_cluster || code.as_deref().is_some_and(is_other_site) {
                 self.connections.renew();
-            } else if answer.asks_to_avoid && !answer.closes {
+            } else if answer.asks_to_avoid && answer.closes {
                 // A node that closes its own connections spares those to the better nodes.
+                self.connections.resolver.demote();
+            } else if answer.asks_to_avoid {
                 self.connections.on_avoid();
             }
         } else if matches!(status, 502 | 503) {

@@ -95,6 +95,25 @@ def test_a_node_that_cannot_serve_loses_its_connection(proxy, proxied, name, res
     assert len(proxy.sends()) == 2
 
 
+def test_sends_leave_the_frozen_first_address_of_a_name(url, proxy, name, monkeypatch):
+    resolve = socket.getaddrinfo
+
+    def both(host, port, *args, **options):
+        ports = [proxy.server_port, second.server_port] if host == "localhost" else [port]
+        return [found for each in ports for found in resolve("127.0.0.1", each, *args, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", both)
+    monkeypatch.setattr("laneway._blocking._RECONNECT_SECONDS", 600)
+    with Node(url) as second, laneway.Client(f"localhost:{proxy.server_port}", **PATIENT) as client:
+        proxy.response_headers = second.response_headers = {CLUSTER: "absent-node"}
+        queue = client.lane_queue(name)
+        queue.send(0)
+        proxy.freeze()
+        for number in range(10):
+            queue.send(number)
+        assert len({request.body for request in proxy.sends()}) < 6
+
+
 def test_the_name_is_resolved_again_at_a_fenced_cluster(url, proxy, name, monkeypatch):
     resolve = socket.getaddrinfo
 

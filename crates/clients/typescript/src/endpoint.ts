@@ -4,6 +4,7 @@ import type { Socket } from 'node:net';
 
 import type { CaFile } from './ca-file.js';
 import { Exchange, type Response } from './exchange.js';
+import { Resolver } from './resolver.js';
 import { untraced } from './tracing.js';
 import { Pool, buildConnector } from './undici.js';
 
@@ -37,6 +38,7 @@ interface Pools {
 export class Endpoint {
   readonly origin: string;
   readonly basePath: string;
+  readonly resolver = new Resolver();
   /** Why its latest request could not connect. */
   connectFailure: string | undefined;
   /** Unknown until a broker has responded. */
@@ -81,6 +83,12 @@ export class Endpoint {
     this.#pools = this.#createPools(this.#ca?.reload());
   }
 
+  /** Like `renew`, and prefers another address of the name. */
+  leave(intervalMs = RENEWAL_MS): void {
+    this.resolver.demote();
+    this.renew(intervalMs);
+  }
+
   reloadCa(): void {
     if (this.#ca?.reload() !== this.trusted) this.renew(0);
   }
@@ -91,13 +99,14 @@ export class Endpoint {
     if (code !== undefined || cluster !== undefined) {
       this.isCluster = cluster !== undefined;
       this.#misroutedSince = undefined;
-      if (code === 'standby' || code === 'superseded' || (status === 507 && this.isCluster)) this.renew();
+      if (code === 'standby' || code === 'superseded' || (status === 507 && this.isCluster)) this.leave();
       // A node that closes its own connections spares those to the better nodes.
-      else if (asksToAvoid && !closes) this.renew(ADVISED_RENEWAL_MS);
+      else if (asksToAvoid && closes) this.resolver.demote();
+      else if (asksToAvoid) this.leave(ADVISED_RENEWAL_MS);
     } else if (status === 502 || status === 503) {
-      this.renew();
+      this.leave();
     } else if (MISROUTED_STATUSES.includes(status) && !isFinal) {
-      this.renew();
+      this.leave();
       this.#misroutedSince ??= performance.now();
       return this.isCluster !== undefined || performance.now() - this.#misroutedSince < MISROUTED_MS_MAX;
     }
@@ -147,7 +156,7 @@ export class Endpoint {
 
   #createPool(options: buildConnector.BuildOptions, isBackground: boolean): Pool {
     // Its type leaves out the socket that it returns.
-    const open = buildConnector(options) as (...args: Parameters<buildConnector.connector>) => Socket;
+    const open = buildConnector({ ...options, lookup: this.resolver.lookup }) as (...args: Parameters<buildConnector.connector>) => Socket;
     const connect: buildConnector.connector = (target, callback) => {
       const socket = open(target, (...outcome) => {
         this.#connecting.delete(socket);

@@ -57,6 +57,7 @@ export class OneAddress {
   }
 
   async #probe(now: number): Promise<void> {
+    if (this.#probes.size > 0 && !this.#hasResponse) this.#endpoint.resolver.demote();
     this.#probedAt = now;
     this.#hasResponse = false;
     // This leaves a connection that works in the pool, where a repeated request finds it.

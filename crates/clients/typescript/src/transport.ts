@@ -370,7 +370,7 @@ export class Transport {
           throw new UnavailableError(`${origin}: the CA file has changed`, { code: 'connect', cause });
       }
       // The idle connections may lead to the same node.
-      if (code === 'timeout' && !request.signal?.aborted) node.renew();
+      if (code === 'timeout' && !request.signal?.aborted) node.leave();
       if (!exchange.isAbandoned && !request.signal?.aborted)
         failover?.note(index, code === 'timeout' ? 'silent' : 'unreachable');
       const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;

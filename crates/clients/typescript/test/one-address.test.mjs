@@ -1,7 +1,10 @@
 // A client whose only address is that of a proxy.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import dns from 'node:dns';
+import { once } from 'node:events';
 import { appendFileSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import http from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -71,6 +74,34 @@ test('a node that cannot serve loses its connection', async (t) => {
     const proxy = await startProxy(t, () => (connections === 1 ? refusal : undefined));
     proxy.server.on('connection', () => connections++);
     await connect(t, { urls: proxy.url }).laneQueue('moved').send(1);
+  }
+});
+
+// Only Linux has further loopback addresses by default.
+test('the first address of a name is used until it fails', { skip: process.platform !== 'linux' }, async (t) => {
+  const { lookup } = dns;
+  const addresses = ['127.0.0.2', '127.0.0.1'].map((address) => ({ address, family: 4 }));
+  t.mock.method(dns, 'lookup', (name, ...rest) =>
+    name === 'localhost' ? setImmediate(rest[1], null, addresses) : lookup(name, ...rest),
+  );
+  const report = { status: 200, body: {}, headers: { 'x-laneway-cluster': 'silent-node' } };
+  const withdraw = (response) =>
+    response
+      .writeHead(503, { 'x-laneway-avoid': 'no-quorum', connection: 'close' })
+      .end('{"error":"","code":"no_leader"}');
+  for (const fault of [() => {}, withdraw]) {
+    const second = await startProxy(t, (request) => isProbe(request) && report);
+    const { port } = second.server.address();
+    let respond = (response) =>
+      response.writeHead(200, { 'x-laneway-cluster': '1', connection: 'close' }).end('{"name":"first"}');
+    const first = http.createServer((_, response) => respond(response));
+    await once(first.listen(port, '127.0.0.2'), 'listening');
+    t.after(() => first.close().closeAllConnections());
+    const client = connect(t, { urls: `localhost:${port}`, timeoutMs: 300_000 });
+    for (let calls = 0; calls < 2; calls++) assert.equal((await client.messageQueue('q').info()).name, 'first');
+    respond = fault;
+    await client.laneQueue('named').send(1);
+    assert(second.requests.some(isSend));
   }
 });
 

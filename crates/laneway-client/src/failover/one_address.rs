@@ -113,6 +113,9 @@ impl OneAddress {
             PROBE_INTERVAL
         };
         if state.probed_at.is_none_or(|at| at.elapsed() >= interval) {
+            if !state.has_response && state.probed_at.is_some_and(|at| at.elapsed() < PROBE_TIMEOUT) {
+                client.connections.resolver.demote();
+            }
             state.probed_at = Some(Instant::now());
             state.has_response = false;
             tokio::spawn(Arc::clone(self).probe(client.clone()));

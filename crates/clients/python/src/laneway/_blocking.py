@@ -30,7 +30,8 @@ from ._signals import is_from_signal_handler
 from ._transport import Response, Settings, Transport, error_of, is_404_page
 
 _CONNECTIONS_MAX = 16
-# After a failure to connect, the event loop makes the node's requests for this long.
+# After a failure, the event loop makes the node's requests for this long. Only it tries every address of a
+# name whose first one accepts connections.
 _RECONNECT_SECONDS = 10.0
 
 
@@ -179,6 +180,8 @@ class BlockingTransport(Transport):
                 raise UnavailableError(f"{node.url} did not respond in time", "timeout", None, True) from None
             error, health = self._no_response(node, cause, seconds)
         finally:
+            if health not in (None, Health.UP):
+                self._connect_at[node] = monotonic() + _RECONNECT_SECONDS
             self.nodes.end(attempt, health)
             self._release(connection)
         raise self._on_error(error, attempt, path)
