@@ -24,7 +24,7 @@ const FINALIZE: &str = "/admin/v1/cluster/finalize";
 const DWELL: Duration = Duration::from_secs(4);
 
 /// The feature level from which a job has the record that a pack needs.
-const JOBS_LEVEL: u64 = 6;
+const JOBS_LEVEL: u64 = 5;
 const WAITING_JOBS: u64 = 100;
 
 impl Operator<'_> {

@@ -41,9 +41,8 @@ impl MessageTables {
             return false;
         }
         let old = self.old_messages(queue, prefixes, cutoff);
-        let mut idle = old.positions.iter().flat_map(|at| self.idle_message(queue, *at));
-        // In a FIFO group, marked messages wait behind one in flight.
-        old.empty.is_empty() && idle.all(|message| message.state() == DeliveryState::Exhausted)
+        let is_idle = |at: &Position| self.idle_message(queue, *at).is_ok();
+        old.empty.is_empty() && !old.positions.iter().any(is_idle)
     }
 
     fn old_messages(&self, queue: QueueId, prefixes: &[ExpiredPrefix], cutoff: WallTime) -> OldMessages {
