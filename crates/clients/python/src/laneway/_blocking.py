@@ -144,7 +144,9 @@ class BlockingTransport(Transport):
         except IndexError:
             return None
         node = node or self.nodes.pick()
-        attempt = Attempt(node, lambda: connection.abort() if connection else None, wait, (path, body or None))
+        attempt = Attempt(
+            node, lambda: connection.abort() if connection else None, wait, (path, body or None)
+        )
         seconds = min(self.settings.attempt_timeout + wait, seconds_max)
         health: Health | None = None
         try:
