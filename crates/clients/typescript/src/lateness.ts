@@ -11,6 +11,8 @@ export interface Attempt {
   readonly startedAt: number;
   /** A repeat is recognized by these. */
   readonly request: { readonly path: string; readonly body: string | undefined };
+  /** Their hash, once it was needed. */
+  key?: string;
 }
 
 export class Lateness {
@@ -19,18 +21,15 @@ export class Lateness {
   /** It doubles with each repeat, so that a slow request ends also among quick ones. */
   readonly #ownMs = new Map<string, number>();
 
-  /** Returns those to repeat in this round. */
-  select<T extends Attempt>(attempts: readonly T[], now: number): T[] {
-    const late = attempts.flatMap((attempt) => {
-      if (now - attempt.startedAt < this.#sharedMs) return [];
-      const key = keyOf(attempt);
-      const ownMs = this.#ownMs.get(key) ?? STEP_MS;
-      return now - attempt.startedAt < ownMs ? [] : [{ attempt, key, ownMs }];
-    });
-    if (late.length > 0) this.#sharedMs += STEP_MS;
+  isLate(attempt: Attempt, now: number): boolean {
+    const waitedMs = now - attempt.startedAt;
+    return waitedMs >= this.#sharedMs && waitedMs >= (this.#ownMs.get(keyOf(attempt)) ?? 0);
+  }
+
+  onRound(late: readonly Attempt[]): void {
+    this.#sharedMs += STEP_MS;
     if (this.#ownMs.size >= REQUESTS_MAX) this.#ownMs.clear();
-    for (const { key, ownMs } of late) this.#ownMs.set(key, 2 * ownMs);
-    return late.map(({ attempt }) => attempt);
+    for (const key of new Set(late.map(keyOf))) this.#ownMs.set(key, 2 * (this.#ownMs.get(key) ?? STEP_MS));
   }
 
   /** A repeat shows how long a node that works takes. */
@@ -40,6 +39,7 @@ export class Lateness {
   }
 }
 
-function keyOf({ request: { path, body = '' } }: Attempt): string {
-  return createHash('sha256').update(path).update(body).digest('base64');
+function keyOf(attempt: Attempt): string {
+  const { path, body = '' } = attempt.request;
+  return (attempt.key ??= createHash('sha256').update(path).update(body).digest('base64'));
 }

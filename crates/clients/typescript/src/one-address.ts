@@ -45,15 +45,20 @@ export class OneAddress {
   }
 
   onResponse(request: InFlight): void {
-    if (request.startedAt - this.#slowAt < MEMORY_MS) this.#lateness.onResponse(request, performance.now());
+    if (request.startedAt - this.#slowAt >= MEMORY_MS) return;
+    const now = performance.now();
+    this.#lateness.onResponse(request, now);
+    if (request.waitMs === 0 && now - request.startedAt >= LATE_MS) this.#slowAt = now;
   }
 
+  /** Earlier probes would use up a balancer's turns, and lead the repeat to the same node. */
   #late(now: number): InFlight[] {
-    const lateMs = this.#endpoint.isCluster ? LATE_MS : LONG_POLL_LATE_MS;
-    return [...this.#requests].filter(
-      ({ exchange, canMove, startedAt, waitMs }) =>
-        (canMove || !exchange.isSent) && now - startedAt >= (waitMs > 0 ? LONG_POLL_LATE_MS : lateMs),
-    );
+    return [...this.#requests].filter((request) => {
+      const { exchange, canMove, startedAt, waitMs } = request;
+      if (!canMove && exchange.isSent) return false;
+      if (waitMs > 0 || !this.#endpoint.isCluster) return now - startedAt >= LONG_POLL_LATE_MS;
+      return startedAt - this.#slowAt < MEMORY_MS ? this.#lateness.isLate(request, now) : now - startedAt >= LATE_MS;
+    });
   }
 
   async #probe(now: number): Promise<void> {
@@ -93,6 +98,7 @@ export class OneAddress {
     if (others.length === 0) return;
     if (now - this.#slowAt > MEMORY_MS) this.#lateness = new Lateness();
     this.#slowAt = now;
-    for (const { exchange } of this.#lateness.select(others, now)) exchange.abandon();
+    this.#lateness.onRound(others);
+    for (const { exchange } of others) exchange.abandon();
   }
 }

@@ -33,15 +33,17 @@ function absentNode(t) {
   let now = 0;
   t.mock.method(performance, 'now', () => now);
   const requests = new Set();
-  const startProbe = () => ({ response: Promise.resolve({ status: 200, cluster: 'absent-node' }) });
+  const startProbe = t.mock.fn(() => ({ response: Promise.resolve({ status: 200, cluster: 'absent-node' }) }));
   const address = new OneAddress({ isCluster: true, startProbe }, requests);
   return async (body, ms, waitMs = 0) => {
     const exchange = { abandon: () => requests.clear() };
     const request = { exchange, request: { path: '/', body }, startedAt: now, waitMs, canMove: true };
     requests.add(request);
+    startProbe.mock.resetCalls();
     address.tick((now += ms));
     await nextTurn().then(nextTurn);
     if (!requests.delete(request)) return true;
+    assert(waitMs > 0 || startProbe.mock.callCount() === 0, 'a probe came before the request was late');
     address.onResponse(request);
     return false;
   };

@@ -60,19 +60,23 @@ impl OneAddress {
             LATE
         })
         .await;
-        let mut known_key = None;
+        let mut limit = LATE;
+        if !is_long_poll && self.keeps_lateness() {
+            let key = key();
+            limit = self.state().lateness.limit(key);
+            // Earlier probes would use up a balancer's turns, and lead the repeat to the same node.
+            sleep(limit.saturating_sub(started.elapsed())).await;
+        }
         while client.connections.is_cluster() != Some(false) {
             let reported = self.silence_reported.notified();
             self.probe_if_due(client, is_long_poll);
             if timeout(PROBE_INTERVAL, reported).await.is_err() {
                 continue;
             }
-            let moves = if is_long_poll {
-                self.try_move_poll(started.elapsed().saturating_sub(wait))
-            } else {
-                self.try_move(*known_key.get_or_insert_with(key), started.elapsed())
-            };
-            if moves {
+            if !is_long_poll {
+                return self.on_move(key(), limit);
+            }
+            if self.try_move_poll(started.elapsed().saturating_sub(wait)) {
                 return;
             }
         }
@@ -88,12 +92,19 @@ impl OneAddress {
         }
     }
 
-    fn try_move(&self, key: u64, waited: Duration) -> bool {
+    /// What repeats have shown holds for as long as requests are slow.
+    fn keeps_lateness(&self) -> bool {
+        let mut state = self.state();
+        state.slow_at = is_recent(state.slow_at).then(Instant::now);
+        state.slow_at.is_some()
+    }
+
+    fn on_move(&self, key: u64, limit: Duration) {
         let mut state = self.state();
         if !is_recent(state.slow_at.replace(Instant::now())) {
             state.lateness = Lateness::default();
         }
-        state.lateness.try_move(key, waited)
+        state.lateness.on_move(key, limit);
     }
 
     /// A node that is gone for good must not restart long polls for ever.
@@ -140,7 +151,6 @@ impl OneAddress {
         state.has_response = true;
         if let Some(report) = header.filter(|value| value == SILENT_NODE || value == ABSENT_NODE) {
             state.is_absent = report == ABSENT_NODE;
-            state.lateness.start_round();
             self.silence_reported.notify_waiters();
         }
     }

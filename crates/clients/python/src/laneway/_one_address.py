@@ -37,15 +37,14 @@ class Lateness:
         # It doubles with each repeat, so that a slow request ends also among quick ones.
         self._own: dict[int, float] = {}
 
-    def select(self, attempts: list[Attempt], now: float) -> list[Attempt]:
-        """Returns those to repeat in this round."""
-        late = [each for each in attempts if now - each.started >= max(self._shared, self._own_of(each))]
-        if late:
-            self._shared += _LATE_STEP
+    def seconds(self, attempt: Attempt) -> float:
+        return max(self._shared, self._own_of(attempt))
+
+    def on_round(self, late: list[Attempt]) -> None:
+        self._shared += _LATE_STEP
         if len(self._own) >= _REQUESTS_MAX:
             self._own.clear()
         self._own.update({hash(each.request): 2 * self._own_of(each) for each in late})
-        return late
 
     def on_response(self, attempt: Attempt, now: float) -> None:
         """A repeat shows how long a node that works takes."""
@@ -103,21 +102,26 @@ class OneAddress:
             if now - self._slow_at > _MEMORY_SECONDS:
                 self._lateness = Lateness()
             self._slow_at = now
-            moved += self._lateness.select(others, now)
-        for attempt in moved:
+            self._lateness.on_round(others)
+        for attempt in moved + others:
             attempt.move()
 
     def on_response(self, attempt: Attempt) -> None:
         if attempt.started - self._slow_at < _MEMORY_SECONDS:
-            self._lateness.on_response(attempt, monotonic())
+            now = monotonic()
+            self._lateness.on_response(attempt, now)
+            if not attempt.is_poll and now - attempt.started >= _LATE_SECONDS:
+                self._slow_at = now
 
     def _movable(self) -> list[Attempt]:
         return [each for each in self._node.attempts.copy() if each.abort]
 
     def _late_at(self, attempt: Attempt) -> float:
+        """Earlier probes would use up a balancer's turns, and lead the repeat to the same node."""
         if attempt.is_poll or self._node.endpoint.is_cluster is None:
             return attempt.started + POLL_LATE_SECONDS
-        return attempt.started + _LATE_SECONDS
+        is_recent = attempt.started - self._slow_at < _MEMORY_SECONDS
+        return attempt.started + (self._lateness.seconds(attempt) if is_recent else _LATE_SECONDS)
 
     def _probe_at(self, attempt: Attempt) -> float:
         interval = POLL_LATE_SECONDS if attempt.is_poll and self._has_response else _PROBE_INTERVAL

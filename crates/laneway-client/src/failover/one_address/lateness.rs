@@ -14,29 +14,25 @@ const REQUESTS_MAX: usize = 4_096;
 pub(super) struct Lateness {
     /// It grows with each round of repeats, in case all nodes are slow.
     shared: Duration,
-    has_moved: bool,
     /// It doubles with each repeat, so that a slow request ends also among quick ones.
     own: HashMap<u64, Duration>,
 }
 
 impl Lateness {
-    pub(super) fn start_round(&mut self) {
-        if std::mem::take(&mut self.has_moved) {
-            self.shared = self.shared.max(LATE) + STEP;
-        }
+    pub(super) fn limit(&self, request: u64) -> Duration {
+        self.own
+            .get(&request)
+            .map_or(LATE, |own| LATE.max(*own))
+            .max(self.shared)
     }
 
-    pub(super) fn try_move(&mut self, request: u64, waited: Duration) -> bool {
-        let own = self.own.get(&request).copied().unwrap_or(STEP);
-        if waited < own.max(self.shared).max(LATE) {
-            return false;
-        }
+    /// The attempts of one round had the same `limit`, so it grows by one step for all of them.
+    pub(super) fn on_move(&mut self, request: u64, limit: Duration) {
+        self.shared = self.shared.max(self.shared.clamp(LATE, limit) + STEP);
         if self.own.len() >= REQUESTS_MAX {
             self.own.clear();
         }
-        self.own.insert(request, own * 2);
-        self.has_moved = true;
-        true
+        *self.own.entry(request).or_insert(STEP) *= 2;
     }
 
     pub(super) fn expects_repeats(&self) -> bool {
@@ -47,7 +43,6 @@ impl Lateness {
     pub(super) fn on_response(&mut self, request: u64, took: Duration) {
         if self.own.remove(&request).is_some() {
             self.shared = took * 2;
-            self.has_moved = false;
         }
     }
 }
@@ -61,13 +56,16 @@ mod tests {
         let mut lateness = Lateness::default();
         let mut slow_moves = 0;
         for quick in 1..100 {
-            lateness.start_round();
-            slow_moves += u32::from(lateness.try_move(0, LATE * 10));
-            assert!(lateness.try_move(quick, LATE));
+            assert_eq!(lateness.limit(quick), LATE);
+            lateness.on_move(quick, LATE);
+            if lateness.limit(0) < LATE * 10 {
+                slow_moves += 1;
+                lateness.on_move(0, lateness.limit(0));
+            }
             lateness.on_response(quick, Duration::ZERO);
         }
         assert_eq!(slow_moves, 6);
         lateness.on_response(0, LATE * 10);
-        assert!(!lateness.try_move(100, LATE * 10));
+        assert!(lateness.limit(100) > LATE * 10);
     }
 }
