@@ -167,3 +167,6 @@ pub const TRACE_BYTES_MAX: usize = 128 * 1024;
 
 /// Longest body of a transaction, in bytes: it waits in memory on every node that it concerns.
 pub const TRANSACTION_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A job with fewer attempts is never prefetched, because a worker's crash would use one of them.
+pub const PREFETCH_ATTEMPTS_MIN: u32 = 5;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, TryFutureExt, ready};
 use laneway_wire::failover::{CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX};
+use laneway_wire::limits::PREFETCH_ATTEMPTS_MIN;
 use laneway_wire::queues::{OnExhausted, QueueInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,9 +22,6 @@ use crate::{LanewayError, NamedJob};
 
 /// Proxies limit the size of a header.
 const LIMITS_BYTES_MAX: usize = 2_048;
-
-/// The broker allows no prefetch of a job with fewer attempts.
-const PREFETCH_ATTEMPTS_MIN: u32 = 5;
 
 /// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can
 /// take it.

@@ -8,7 +8,7 @@ use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{Confirms, JobContext, name_in};
 use laneway_node::internal::{Delivered, Flag, ReceiveMode};
 use laneway_node::messages::{Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest};
-use laneway_wire::limits::WANT_HINTS_HEADER;
+use laneway_wire::limits::{PREFETCH_ATTEMPTS_MIN, WANT_HINTS_HEADER};
 use laneway_wire::queues as wire;
 
 use super::call::Call;
@@ -20,9 +20,6 @@ use crate::{json, stamp};
 
 /// Approximate size of a received message in JSON, without its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 400;
-
-/// A worker's crash uses an attempt of each job that it has prefetched, so such a job needs some to spare.
-const PREFETCH_ATTEMPTS_MIN: u32 = 5;
 
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
