@@ -69,7 +69,7 @@ pub enum Rejection {
     ControlsFull,
     #[doc(hidden)]
     #[error(
-        "the partition has {RECORDS_MAX} records of jobs and workflows; delete finished ones with laneway ctl job delete or workflow delete, or keep them for a shorter time"
+        "the partition has {RECORDS_MAX} records of jobs and workflows, or more; delete finished ones with laneway ctl job delete or workflow delete, or keep them for a shorter time"
     )]
     RecordsFull,
 }
