@@ -10,7 +10,11 @@ use crate::internal::Outgoing;
 
 #[tokio::test(start_paused = true)]
 async fn a_full_node_makes_waiting_and_dead_jobs_dormant_if_the_level_allows() {
-    for (level, expected) in [(FeatureLevel::RELEASE_0_6, 0), (FeatureLevel::RELEASE_0_7, 30)] {
+    for (level, expected, limit_factor) in [
+        (FeatureLevel::RELEASE_0_6, 0, 1),
+        (FeatureLevel::RELEASE_0_7, 30, 1),
+        (FeatureLevel::RELEASE_0_8, 30, 32),
+    ] {
         let cluster = TestCluster::new(1, |options| options.partitions = 1);
         let mut settings = NodeSettings::default();
         settings.memory_bytes_max = 64 << 20;
@@ -55,6 +59,8 @@ async fn a_full_node_makes_waiting_and_dead_jobs_dormant_if_the_level_allows() {
         let dormant = partition.look(|running| running.machine.messages().dormant_jobs());
         assert_eq!(dormant.await, Ok(expected));
         assert_eq!(fixture.node.dormant_jobs(), expected as u64);
+        let factor = partition.look(|running| running.machine.messages().limit_factor());
+        assert_eq!(factor.await, Ok(limit_factor));
         fixture.node.shutdown().await;
     }
 }
