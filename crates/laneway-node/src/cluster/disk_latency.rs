@@ -188,6 +188,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the writer must hang while the test goes on"
+    )]
     async fn large_write_gets_time_for_its_size() {
         for (megabytes, seconds, slow) in [(0, 2, true), (20, 2, false), (20, 6, true)] {
             let (wal, mut writer) = open();
