@@ -312,9 +312,11 @@ impl Maintainer {
             let is_at = |level| is_at_level(&self.work.catalog_handle.machine(), level);
             let is_at_6 = is_at(FeatureLevel::RELEASE_0_6);
             let is_at_7 = is_at(FeatureLevel::RELEASE_0_7);
+            let is_at_8 = is_at(FeatureLevel::RELEASE_0_8);
             for partition in &partitions {
                 partition.is_at_level_6.fetch_or(is_at_6, Ordering::Relaxed);
                 partition.is_at_level_7.fetch_or(is_at_7, Ordering::Relaxed);
+                partition.is_at_level_8.fetch_or(is_at_8, Ordering::Relaxed);
                 partition
                     .is_disk_low
                     .store(self.work.disk.is_low(), Ordering::Relaxed);

@@ -172,6 +172,8 @@ pub enum LaneChoice {
     Oldest(Vec<(LaneId, u32)>),
     /// As in [`ControlOp::ReceiveRetries`], but the lanes take turns.
     Retries(Vec<LaneId>),
+    /// Also takes released messages, and retries that are behind delayed ones. Needs feature level 8.
+    AllRetries(Vec<LaneId>),
 }
 
 impl LaneChoice {

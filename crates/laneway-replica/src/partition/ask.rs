@@ -170,6 +170,7 @@ pub struct PartitionHandle {
     /// The feature level allows the commands of release 0.7. It is never cleared.
     #[doc(hidden)]
     pub is_at_level_7: AtomicBool,
+    pub(crate) is_at_level_8: AtomicBool,
     pub(crate) is_disk_low: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
     pub(crate) dormant_jobs: AtomicU64,
@@ -217,6 +218,7 @@ impl PartitionHandle {
             occupancy: Occupancy::default(),
             is_at_level_6: AtomicBool::new(false),
             is_at_level_7: AtomicBool::new(false),
+            is_at_level_8: AtomicBool::new(false),
             is_disk_low: AtomicBool::new(false),
             last_expired: AtomicU64::new(0),
             dormant_lanes: AtomicU64::new(0),

@@ -172,24 +172,31 @@ impl Running {
 
     fn find_retries(&mut self, queue: QueueId, scan_max: usize) {
         let machine = &self.machine;
-        let Some(retries) = self.backpressure.retry_only.get_mut(&queue) else {
+        let Some(mut retries) = self.backpressure.retry_only.remove(&queue) else {
             return;
         };
         let mut candidates = machine.retry_candidates(queue, retries.next.unwrap_or(LaneId(0)));
         let scanned = candidates.by_ref().take(scan_max);
-        let due = scanned.filter(|lane| machine.has_retry_due(queue, *lane, None));
+        let due = scanned.filter(|lane| self.has_retry_due(queue, *lane, None));
         retries.lanes = due.take(DUE_LANES_MAX).collect();
         retries.next = candidates.next();
         retries
             .lanes
             .sort_by_cached_key(|lane| Reverse(priority(machine, *lane)));
+        self.backpressure.retry_only.insert(queue, retries);
+    }
+
+    fn has_retry_due(&self, queue: QueueId, lane: LaneId, group: Option<&str>) -> bool {
+        self.machine.has_retry_due(queue, lane, group)
+            || self.handle.is_at_level_8.load(Ordering::Relaxed)
+                && self.machine.messages().has_any_retry_due(queue, lane)
     }
 
     /// The lanes of a retry-only queue that can deliver now.
     pub(super) fn retry_lanes(&self, queue: QueueId, group: Option<&str>) -> impl Iterator<Item = LaneId> {
         let retries = self.backpressure.retry_only.get(&queue).into_iter();
         let lanes = retries.flat_map(|retries| &retries.lanes).copied();
-        lanes.filter(move |lane| self.machine.has_retry_due(queue, *lane, group))
+        lanes.filter(move |lane| self.has_retry_due(queue, *lane, group))
     }
 
     /// The highest priority that a receive would get now, or `None` if it would get nothing.

@@ -85,7 +85,12 @@ impl Running {
                 ControlOp::ReceiveFair(*receive, *grant, take(worker), LaneChoice::Oldest(take(lanes)))
             }
             Operation::Control(ControlOp::ReceiveRetries(receive, grant, worker, lanes)) => {
-                ControlOp::ReceiveFair(*receive, *grant, take(worker), LaneChoice::Retries(take(lanes)))
+                let lanes = if self.handle.is_at_level_8.load(Ordering::Relaxed) {
+                    LaneChoice::AllRetries(take(lanes))
+                } else {
+                    LaneChoice::Retries(take(lanes))
+                };
+                ControlOp::ReceiveFair(*receive, *grant, take(worker), lanes)
             }
             other => {
                 let Some((receive, grant, worker)) = receive_parts(other) else {

@@ -450,6 +450,13 @@ fn receive_of_the_oldest_is_golden() {
 }
 
 #[test]
+fn choice_of_all_retries_is_golden() {
+    let choice = LaneChoice::AllRetries(vec![LaneId(84)]);
+    let stored = golden("all-retries-1.bin", &encode(&choice));
+    assert_eq!(decode::<LaneChoice>(&stored).unwrap(), choice);
+}
+
+#[test]
 fn fair_receive_is_golden() {
     let receive = Receive {
         nonce: 78,

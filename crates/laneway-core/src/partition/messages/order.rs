@@ -31,13 +31,17 @@ pub(super) enum Order {
 pub(super) struct OrderSummary {
     first_repeater: Option<RepeaterRank>,
     has_others: bool,
+    has_retries: bool,
 }
 
 impl OrderSummary {
     pub(super) fn add(&mut self, visible: &Delivery) {
         match visible.repeater_rank() {
             Some(rank) => self.first_repeater = Some(self.first_repeater.map_or(rank, |it| it.min(rank))),
-            None => self.has_others = true,
+            None => {
+                self.has_others = true;
+                self.has_retries |= visible.was_delivered();
+            }
         }
     }
 }
@@ -47,6 +51,8 @@ impl OrderSummary {
 pub(super) struct OrderIndex {
     repeaters: BTreeSet<(LaneId, RepeaterRank, Offset)>,
     others: BTreeSet<Position>,
+    /// Those of `others` with a message that was delivered before.
+    retries: BTreeSet<Position>,
 }
 
 impl OrderIndex {
@@ -60,6 +66,13 @@ impl OrderIndex {
         if old.has_others != new.has_others {
             set_member(&mut self.others, page, new.has_others);
         }
+        if old.has_retries != new.has_retries {
+            set_member(&mut self.retries, page, new.has_retries);
+        }
+    }
+
+    pub(super) fn retry_pages(&self) -> usize {
+        self.retries.len() + self.repeaters.len()
     }
 
     pub(super) fn repeater_pages(&self, lane: LaneId) -> impl Iterator<Item = Position> {
@@ -104,11 +117,22 @@ impl MessageTables {
         }
     }
 
-    /// The fair order without new messages. A retry behind a delayed message waits until a probe takes that.
-    pub(super) fn retries_in_order(&self, lane: LaneId) -> Box<dyn Iterator<Item = MessageView<'_>> + '_> {
-        let others = self
-            .other_records(lane)
-            .take_while(|message| message.record.is_some_and(Delivery::is_retry));
+    /// The fair order without new messages. Without `takes_all`, it ends at a delayed or released one.
+    pub(super) fn retries_in_order(
+        &self,
+        lane: LaneId,
+        takes_all: bool,
+    ) -> Box<dyn Iterator<Item = MessageView<'_>> + '_> {
+        let others: Box<dyn Iterator<Item = MessageView<'_>>> = if takes_all {
+            let pages = pages_of(&self.order_index(lane).retries, lane);
+            let visible = self.in_state(pages, DeliveryState::Visible);
+            Box::new(
+                visible.filter(|it| rank(it).is_none() && it.record.is_some_and(Delivery::was_delivered)),
+            )
+        } else {
+            let visible = self.other_records(lane);
+            Box::new(visible.take_while(|it| it.record.is_some_and(Delivery::is_retry)))
+        };
         if self.is_repeaters_turn(lane) {
             Box::new(self.repeaters(lane).chain(others))
         } else {

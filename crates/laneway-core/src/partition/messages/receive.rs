@@ -24,34 +24,36 @@ pub(super) enum Choice<'a> {
     Oldest(&'a [(LaneId, u32)], Order),
     /// Only these lanes, and only messages that have a record.
     Retries(&'a [LaneId], Order),
+    /// Only these lanes, and every message that was delivered before, in the fair order.
+    AllRetries(&'a [LaneId]),
 }
 
 impl<'a> Choice<'a> {
     pub(super) const IN_TURN: Self = Self::Oldest(&[], Order::RecordsFirst);
 
     pub(super) fn fair(tables: &MessageTables, lanes: &'a mut LaneChoice) -> Self {
+        if let LaneChoice::Retries(lanes) | LaneChoice::AllRetries(lanes) = lanes {
+            lanes.sort_by_cached_key(|lane| tables.live_lane(*lane).and_then(ready_rank));
+        }
         match lanes {
             LaneChoice::Oldest(lanes) => Self::Oldest(lanes, Order::Fair),
-            LaneChoice::Retries(lanes) => {
-                lanes.sort_by_cached_key(|lane| tables.live_lane(*lane).and_then(ready_rank));
-                Self::Retries(lanes, Order::Fair)
-            }
+            LaneChoice::Retries(lanes) => Self::Retries(lanes, Order::Fair),
+            LaneChoice::AllRetries(lanes) => Self::AllRetries(lanes),
         }
     }
 
     /// A FIFO group has only one order.
     fn order(self, queue: &Queue) -> Order {
-        let (Self::Oldest(_, order) | Self::Retries(_, order)) = self;
-        if queue.is_fifo() {
-            Order::RecordsFirst
-        } else {
-            order
+        match self {
+            _ if queue.is_fifo() => Order::RecordsFirst,
+            Self::Oldest(_, order) | Self::Retries(_, order) => order,
+            Self::AllRetries(_) => Order::Fair,
         }
     }
 
     /// The fair order can put unread messages first, so a count of retries does not exclude them.
     fn skips_unread(self) -> bool {
-        matches!(self, Self::Retries(_, Order::Fair))
+        matches!(self, Self::Retries(_, Order::Fair) | Self::AllRetries(_))
     }
 
     /// The next lane, and the most messages to take from it.
@@ -62,15 +64,18 @@ impl<'a> Choice<'a> {
         priority_min: u8,
     ) -> Option<(LaneId, usize)> {
         let &(_, in_turn) = tables.index.queues[&id].ready.first()?;
+        let choice = *self;
         match self {
-            Self::Retries(lanes, order) => std::iter::from_fn(|| lanes.split_off_first())
-                .map(|lane| {
-                    (
-                        *lane,
-                        tables.due_retries(id, *lane, BATCH_MESSAGES_MAX as usize, *order),
-                    )
-                })
-                .find(|(_, count)| *count > 0),
+            Self::Retries(lanes, _) | Self::AllRetries(lanes) => {
+                std::iter::from_fn(|| lanes.split_off_first())
+                    .map(|lane| {
+                        (
+                            *lane,
+                            tables.due_retries(id, *lane, BATCH_MESSAGES_MAX as usize, choice),
+                        )
+                    })
+                    .find(|(_, count)| *count > 0)
+            }
             Self::Oldest(..) if priority_min > 0 && tables.top_priority(id) < Some(priority_min) => None,
             Self::Oldest(lanes, _) => {
                 let chosen = std::iter::from_fn(|| lanes.split_off_first())
@@ -270,7 +275,7 @@ impl MessageTables {
             return positions;
         }
         let messages = if choice.skips_unread() {
-            self.retries_in_order(lane)
+            self.retries_in_order(lane, matches!(choice, Choice::AllRetries(_)))
         } else {
             self.in_order(lane, choice.order(queue), may_track_more)
         };

@@ -13,27 +13,44 @@ impl Delivery {
         let has_slept = self.nonce == 0 && self.first_received.0 > 0;
         self.receive_count > 0 || self.age.is_some() || has_slept
     }
+
+    /// Also true after a release, which undoes the count.
+    pub(super) fn was_delivered(&self) -> bool {
+        self.is_retry() || self.first_received.0 > 0
+    }
 }
 
 impl MessageTables {
     pub(in crate::partition) fn has_retry_due(&self, queue: QueueId, lane: LaneId) -> bool {
-        self.due_retries(queue, lane, 1, Order::Fair) > 0
+        self.due_retries(queue, lane, 1, Choice::Retries(&[], Order::Fair)) > 0
+    }
+
+    /// Whether `LaneChoice::AllRetries` would find a message in the lane.
+    #[doc(hidden)]
+    pub fn has_any_retry_due(&self, queue: QueueId, lane: LaneId) -> bool {
+        self.due_retries(queue, lane, 1, Choice::AllRetries(&[])) > 0
     }
 
     /// How many of the lane's next `limit` deliveries come before its first new message.
-    pub(super) fn due_retries(&self, queue: QueueId, lane: LaneId, limit: usize, order: Order) -> usize {
+    pub(super) fn due_retries(
+        &self,
+        queue: QueueId,
+        lane: LaneId,
+        limit: usize,
+        choice: Choice<'_>,
+    ) -> usize {
         if !self.is_receivable(queue) || self.lane(queue, lane).is_none_or(|lane| lane.turn.is_none()) {
             return 0;
         }
-        let next = self.deliverable(
-            &self.queues[&queue].queue,
-            lane,
-            limit,
-            Choice::Retries(&[], order),
-        );
+        let next = self.deliverable(&self.queues[&queue].queue, lane, limit, choice);
         next.into_iter()
             .map_while(|position| self.record(position))
-            .take_while(|record| order == Order::RecordsFirst || record.is_retry())
+            .take_while(|record| match choice {
+                Choice::AllRetries(_) => record.was_delivered(),
+                Choice::Retries(_, order) | Choice::Oldest(_, order) => {
+                    order == Order::RecordsFirst || record.is_retry()
+                }
+            })
             .count()
     }
 

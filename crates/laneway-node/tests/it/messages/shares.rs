@@ -480,6 +480,9 @@ async fn node_that_is_full_of_sleeping_jobs_admits_wakes_as_workers_keep_up() {
             advance(50).await;
         }
         assert!((1..150).contains(&(woken - before)), "from {before} to {woken}");
+        // A worker releases the jobs that it has prefetched and cannot start.
+        advance(1_000).await;
+        assert!(!work(&site.queue, &SettleAction::Release).await.is_empty());
         site.work(&SettleAction::Ack).await;
         assert_eq!(site.acked.len(), woken);
     }

@@ -28,7 +28,9 @@ impl MessageModel {
                 self.objections.extend(self.starvation(queue));
                 ControlOp::ReceiveFor(receive, grant, worker)
             }
-            LaneChoice::Retries(lanes) => ControlOp::ReceiveRetries(receive, grant, worker, lanes),
+            LaneChoice::Retries(lanes) | LaneChoice::AllRetries(lanes) => {
+                ControlOp::ReceiveRetries(receive, grant, worker, lanes)
+            }
         };
         let reply = self.run_job(queue, operation)?;
         for message in &mut self.messages {

@@ -281,7 +281,8 @@ fn fair(operation: Operation) -> Operation {
             ControlOp::ReceiveFair(receive, grant, worker, LaneChoice::Oldest(lanes))
         }
         Operation::Control(ControlOp::ReceiveRetries(receive, grant, worker, lanes)) => {
-            ControlOp::ReceiveFair(receive, grant, worker, LaneChoice::Retries(lanes))
+            let choice = [LaneChoice::Retries, LaneChoice::AllRetries][lanes.len() % 2];
+            ControlOp::ReceiveFair(receive, grant, worker, choice(lanes))
         }
         other => return other,
     })

@@ -17,7 +17,7 @@ const FEW_PAGES: usize = 16;
 impl MessageTables {
     pub fn has_few_retries_due(&self, queue: QueueId) -> bool {
         let index = self.index.queues.get(&queue);
-        index.is_none_or(|index| index.visible_pages.len() < FEW_PAGES)
+        index.is_none_or(|index| index.order.retry_pages() < FEW_PAGES)
     }
 
     /// `None` unless the message is that of a sleeping job.

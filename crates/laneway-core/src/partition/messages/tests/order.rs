@@ -107,6 +107,26 @@ fn fair_receive_of_retries_rotates_them_and_takes_no_new_message() {
 }
 
 #[test]
+fn receive_of_all_retries_takes_released_messages_and_passes_delayed_ones() {
+    let mut driver = Driver::without_dead_letters();
+    driver.send("", &[5, 0, 0, 0]);
+    let leased = driver.receive_fairly(2, LaneChoice::IN_TURN);
+    driver.settle(&leased[..1], SettleAction::Release).unwrap();
+    driver.settle(&leased[1..], NACK).unwrap();
+    driver.pass(5);
+    let lane = leased[0].receipt.position.lane;
+    assert!(
+        driver
+            .receive_fairly(9, LaneChoice::Retries(vec![lane]))
+            .is_empty()
+    );
+    assert!(driver.machine.messages().has_any_retry_due(SOURCE, lane));
+    let retries = driver.receive_fairly(9, LaneChoice::AllRetries(vec![lane]));
+    assert_eq!(offsets(&retries), [1, 2]);
+    assert!(!driver.machine.messages().has_any_retry_due(SOURCE, lane));
+}
+
+#[test]
 fn redelivered_message_keeps_its_visibility_limit() {
     let mut driver = Driver::without_dead_letters();
     driver.send("", &[0]);
