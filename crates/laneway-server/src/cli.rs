@@ -194,7 +194,7 @@ pub fn run(cli: Cli) -> Result<()> {
             writeln!(io::stdout(), "  TLS: {}", setup.tls)?;
             crate::memory::fit_defaults(&mut setup);
             let plan = crate::memory::describe(&setup.node.settings.memory_plan());
-            ctl::printed(write!(io::stdout(), "{plan}\n{}", sources.describe()?))
+            ctl::printed(write!(io::stdout(), "\n{}\n{plan}", sources.describe()?))
         }
         Command::Restore(args) => restore::restore(args),
         Command::Archive(command) => archive::run(command),

@@ -24,16 +24,15 @@ pub(crate) fn watch(node: &Node) {
 /// The plan as `check-config` prints it.
 pub(crate) fn describe(plan: &MemoryPlan) -> String {
     if plan.total == u64::MAX {
-        return "  memory: no limit\n".to_owned();
+        return "memory: no limit\n".to_owned();
     }
-    let row =
-        |(name, bytes): (&str, u64)| format!("    {name:<24}{:>10.1} MiB\n", bytes as f64 / 1_048_576.0);
+    let row = |(name, bytes): (&str, u64)| format!("  {name:<24}{:>10.1} MiB\n", bytes as f64 / 1_048_576.0);
     let margin = plan.limit.bytes - plan.limit.planned_bytes();
     let sum: u64 = plan.parts().iter().map(|(_, bytes)| bytes).sum();
-    let mut text = "  memory plan:\n".to_owned();
+    let mut text = "memory plan:\n".to_owned();
     text.extend(plan.parts().map(row));
     text.extend([("margin", margin), ("sum", sum + margin)].map(row));
-    text += "  memory limits:\n";
+    text += "memory limits:\n";
     let limits = [
         (
             "untracked allowance",
