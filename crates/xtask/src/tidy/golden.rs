@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 89] = [
+const FILES: [&str; 92] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -101,6 +101,9 @@ const FILES: [&str; 89] = [
     "job-start-row-1.bin",
     "dormant-jobs-entry-1.bin",
     "dormant-jobs-rows-1.bin",
+    "raised-limits-entry-1.bin",
+    "raised-limits-row-1.bin",
+    "all-retries-1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {
