@@ -55,8 +55,8 @@ pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem]) -> Peak {
     let lanes = count_lanes(items);
     let overhead = beside_content(node, items, lanes) + calls(lanes);
     let highest = content.max(body_bytes as u64) + content + largest as u64 + overhead;
-    // A lone push to 190,000 lanes fits in 256 MiB.
-    let likely = highest - lanes as u64 * (LANE_BYTES / 5 * 4);
+    // A lone push to 175,000 lanes fits in 256 MiB.
+    let likely = highest - lanes as u64 * (LANE_BYTES / 5 * 3);
     Peak { likely, highest }
 }
 

@@ -16,6 +16,9 @@ use crate::json;
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
 const RELEASE_ATTEMPTS: usize = 6;
 
+/// A container's limit also counts the program's code and its sockets, which the measure leaves out.
+const UNMEASURED_BYTES_MAX: u64 = 16 << 20;
+
 impl BodyReader {
     /// Waits until the request may take `peak` bytes, which include its body.
     ///
@@ -85,7 +88,8 @@ impl BodyReader {
             return Ok(true);
         }
         self.check_peak(deciding)?;
-        let may_start = received.work.try_reserve(size) && !self.is_tight(received, deciding);
+        let may_start =
+            received.work.try_reserve(size) && !self.is_tight(received, self.expected_bytes(peak));
         if may_start {
             received.work.resize(size);
         }
@@ -107,7 +111,8 @@ impl BodyReader {
     /// Waits for the turn of `peak`, and until earlier work has returned enough memory to the system.
     pub(super) async fn wait_for_peak(&self, received: &mut Received, peak: Peak) -> Result<(), ApiError> {
         self.wait_for_work(received, peak.highest).await?;
-        let peak = self.memory.plan().deciding_bytes(peak);
+        let deciding = self.memory.plan().deciding_bytes(peak);
+        let peak = self.expected_bytes(peak);
         let is_tight = self.is_tight(received, peak);
         received.measured_peak = received.measured_peak.max(peak);
         if !is_tight {
@@ -119,14 +124,21 @@ impl BodyReader {
         let mut attempts = 0..RELEASE_ATTEMPTS;
         while let missing @ 1.. = self.missing_bytes(received, peak) {
             if attempts.next().is_none() {
-                let taken = (self.memory.plan().peak_max(0) + missing).saturating_sub(peak);
-                return Err(self.refusal(peak, taken));
+                let taken = (self.memory.plan().peak_max(0) + missing).saturating_sub(deciding);
+                return Err(self.refusal(deciding, taken));
             }
             // Each poll of a large request takes a thread, so this gets a task of its own.
             tokio::spawn(release_memory());
             sleep(RELEASE_PAUSE).await;
         }
         Ok(())
+    }
+
+    /// The highest estimate, but no more than an idle process has room for.
+    fn expected_bytes(&self, peak: Peak) -> u64 {
+        let plan = self.memory.plan();
+        plan.deciding_bytes(peak)
+            .max(peak.highest.min(plan.limit.bytes / 5 * 4))
     }
 
     /// Whether `peak` would leave no room for maintenance to copy the largest message. Only a request that
@@ -141,7 +153,9 @@ impl BodyReader {
         let needed = peak
             .saturating_add((self.measure)())
             .saturating_sub(received.bytes.len() as u64);
-        needed.saturating_sub(self.memory.plan().resident)
+        let plan = self.memory.plan();
+        let unmeasured = UNMEASURED_BYTES_MAX.min(plan.limit.bytes / 16);
+        needed.saturating_sub(plan.resident.min(plan.limit.bytes - unmeasured))
     }
 }
 
@@ -240,8 +254,25 @@ mod tests {
         assert_eq!(start(&reader, 1, 100 * MIB).await.unwrap_err().parts().0, 429);
         let mut waiting = Box::pin(start(&reader, 1, 100 * MIB));
         assert!(timeout(Duration::from_millis(200), &mut waiting).await.is_err());
-        RESIDENT.set(150 * MIB);
+        RESIDENT.set(140 * MIB);
         waiting.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn uncertain_peak_starts_only_in_a_process_that_holds_little() {
+        let reader = reader(256);
+        let peak = Peak {
+            likely: 180 * MIB,
+            highest: 260 * MIB,
+        };
+        for (resident_mib, refusal) in [(50, Some(429)), (30, None)] {
+            RESIDENT.set(resident_mib * MIB);
+            let mut received = reader.read(&HeaderMap::new(), "{}".into(), false).await.unwrap();
+            let result = reader
+                .parse_reserved(&mut received, |_| Ok::<_, ApiError>(((), peak)))
+                .await;
+            assert_eq!(result.err().map(|error| error.parts().0.as_u16()), refusal);
+        }
     }
 
     #[tokio::test]
