@@ -271,7 +271,7 @@ mod tests {
             let result = reader
                 .parse_reserved(&mut received, |_| Ok::<_, ApiError>(((), peak)))
                 .await;
-            assert_eq!(result.err().map(|error| error.parts().0.as_u16()), refusal);
+            assert_eq!(result.err().map(|error| error.parts().0), refusal);
         }
     }
 
