@@ -51,8 +51,6 @@ class Node:
     def __init__(self, broker: Broker, folder: Path, number: int, size_mib: int, capped: bool, settings: str):
         binary = broker.binary
         self.size_mib = size_mib
-        # A detected limit has no margin for freed pages, which a busy node keeps up to the watermark.
-        self.untracked_bound = "watermark" if broker.detects_limit else "untracked allowance"
         self.holders = [reserve_port() for _ in range(4)]
         self.port, self.tyo_port, self.peer_port, self.closed_port = (
             int(holder.getsockname()[1]) for holder in self.holders
@@ -81,7 +79,7 @@ class Node:
         # Releases before 0.8 print no plan.
         plan = dict(re.findall(r"^ +(\w[\w ]*?) +([\d.]+) MiB$", checked.stdout.decode(), re.MULTILINE))
         require(not plan or float(plan["sum"]) == self.size_mib, f"the node plans for another size: {plan}")
-        self.untracked_mib_max = float(plan[self.untracked_bound] if plan else "inf")
+        self.untracked_mib_max = float(plan["watermark"] if plan else "inf")
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env={})
 

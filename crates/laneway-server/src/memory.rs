@@ -34,10 +34,6 @@ pub(crate) fn describe(plan: &MemoryPlan) -> String {
     text.extend([("margin", margin), ("sum", sum + margin)].map(row));
     text += "memory limits:\n";
     let limits = [
-        (
-            "untracked allowance",
-            (plan.size + margin).saturating_sub(plan.total),
-        ),
         ("watermark", plan.watermark),
         ("connections", plan.connections),
         ("each peer connection", plan.peer_window),
