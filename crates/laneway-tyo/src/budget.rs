@@ -10,19 +10,21 @@ use std::sync::{Arc, Weak};
 
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::memory::{Class, MemoryAccount, MemoryKind, Reservation, Size};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::broker::lock;
 
 /// Room for the largest frame, and for the largest transfer.
 pub const BUFFERS_BYTES_MIN: usize = 64 << 20;
 pub(crate) const FRAME_BYTES_MAX: usize = 50 << 20;
+const LARGE_FRAME_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
     capacity: usize,
     /// Locked before the parent's.
     used: Mutex<usize>,
+    admission: Mutex<()>,
     parent: Parent,
 }
 
@@ -30,19 +32,18 @@ pub(crate) struct Budget {
 enum Parent {
     Budget(Arc<Budget>),
     /// The node's budget is part of its memory account.
-    Memory(Mutex<Reservation>),
+    Memory(MemoryAccount, Mutex<Reservation>),
 }
 
 impl Parent {
     fn replace(&self, old: usize, new: usize, limit: fn(usize) -> usize) -> bool {
-        let mut held = match self {
+        let (memory, charge) = match self {
             Self::Budget(budget) => return budget.replace(old, new, limit),
-            Self::Memory(held) => lock(held),
+            Self::Memory(memory, charge) => (memory, charge),
         };
-        let free = || usize::try_from(held.room() / REQUEST_COPIES).unwrap_or(usize::MAX);
-        let fits = new <= old || new - old <= limit(free());
+        let fits = new <= old || new - old <= limit(free_bytes(memory));
         if fits {
-            held.resize(Size::small(new as u64 * REQUEST_COPIES));
+            lock(charge).resize(Size::small(new as u64 * REQUEST_COPIES));
         }
         fits
     }
@@ -50,21 +51,34 @@ impl Parent {
     fn allows_read_ahead(&self) -> bool {
         match self {
             Self::Budget(budget) => budget.allows_read_ahead(),
-            Self::Memory(held) => {
-                let held = lock(held);
-                held.size().bytes < held.room()
+            Self::Memory(memory, charge) => {
+                lock(charge).size().bytes < memory.free_bytes(MemoryKind::Requests)
             }
         }
     }
 }
 
+/// How many more bytes may arrive.
+fn free_bytes(memory: &MemoryAccount) -> usize {
+    usize::try_from(memory.free_bytes(MemoryKind::Requests) / REQUEST_COPIES).unwrap_or(usize::MAX)
+}
+
+/// Whether a large message beside `used` bytes leaves half of the memory in flight free, or is nearly alone.
+fn leaves_half_free(memory: &MemoryAccount, used: u64, bytes: usize) -> bool {
+    let room = memory.in_flight_bytes_max();
+    used <= room / 8 || used + bytes as u64 * REQUEST_COPIES <= room / 2
+}
+
 impl Budget {
     pub(crate) fn new(capacity: usize, memory: &MemoryAccount) -> Arc<Self> {
-        let held = memory.reservation(Class::Body, MemoryKind::Requests, None);
         Arc::new(Self {
             capacity: capacity.max(BUFFERS_BYTES_MIN),
             used: Mutex::new(0),
-            parent: Parent::Memory(Mutex::new(held)),
+            admission: Mutex::new(()),
+            parent: Parent::Memory(
+                memory.clone(),
+                Mutex::new(memory.reservation(Class::Body, MemoryKind::Requests, None)),
+            ),
         })
     }
 
@@ -72,6 +86,7 @@ impl Budget {
         Arc::new(Self {
             capacity: capacity.max(FRAME_BYTES_MAX),
             used: Mutex::new(0),
+            admission: Mutex::new(()),
             parent: Parent::Budget(Arc::clone(self)),
         })
     }
@@ -82,6 +97,19 @@ impl Budget {
 
     pub(crate) fn allows_read_ahead(&self) -> bool {
         self.used() < self.capacity / 2 && self.parent.allows_read_ahead()
+    }
+
+    /// Hold the guard until the frame is charged, or two sockets could be admitted to the same room.
+    pub(crate) fn admit_frame(&self, bytes: usize) -> Option<MutexGuard<'_, ()>> {
+        match &self.parent {
+            Parent::Budget(budget) => budget.admit_frame(bytes),
+            Parent::Memory(memory, charge) => {
+                let guard = lock(&self.admission);
+                let fits =
+                    bytes < LARGE_FRAME_BYTES || leaves_half_free(memory, lock(charge).size().bytes, bytes);
+                fits.then_some(guard)
+            }
+        }
     }
 
     /// Never fails, because the memory is already in use.

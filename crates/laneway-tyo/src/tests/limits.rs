@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use laneway_node::memory::{Class, MemoryAccount, MemoryKind};
+use laneway_node::memory::{MemoryAccount, MemoryKind};
 use laneway_node::messages::{ErrorCode, ReceiveRequest};
 
 use laneway_node::internal::test_util::{advance, until};
@@ -200,13 +200,14 @@ fn frames_count_in_the_memory_account_and_wait_when_it_is_full() {
 }
 
 #[test]
-fn frames_leave_half_of_the_room_unless_they_outweigh_the_others() {
-    let memory = MemoryAccount::new(120 << 20);
-    let frame = memory.reservation(Class::Body, MemoryKind::Requests, None);
-    assert!(frame.is_fair(90 << 20));
-    let _first = Budget::new(0, &memory).charge(20 << 20);
-    assert!(frame.is_fair(30 << 20));
-    assert!(!frame.is_fair(31 << 20));
+fn large_frames_leave_half_of_the_memory_unless_one_is_alone() {
+    let budget = Budget::new(0, &MemoryAccount::new(120 << 20));
+    assert!(budget.admit_frame(30 << 20).is_some());
+    let _first = budget.charge(15 << 20);
+    assert!(budget.admit_frame(5 << 20).is_some());
+    assert!(budget.admit_frame(6 << 20).is_none());
+    let _second = budget.charge(15 << 20);
+    assert!(budget.admit_frame(1 << 20).is_some());
 }
 
 #[test]

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use futures_util::task::AtomicWaker;
-use laneway_node::budget::{ConnectionCharge, REQUEST_COPIES};
-use laneway_node::memory::{Class, MemoryKind};
+use laneway_node::budget::ConnectionCharge;
 use parking_lot::Mutex;
 
 use crate::broker::{Broker, lock};
@@ -160,12 +159,11 @@ impl Connection {
         match (state.incoming, trusted) {
             (..=SMALL_BYTES, _) => Ok(true),
             (bytes @ ..=FRAME_BYTES_MAX, Some(flow)) => {
+                let admission;
                 if state.charge.is_empty() {
-                    // A frame takes no claim, because a stalled one would hold up large HTTP bodies.
-                    let memory = self.broker.node.memory();
-                    let frame = memory.reservation(Class::Body, MemoryKind::Requests, None);
+                    admission = self.broker.budget.admit_frame(bytes);
                     // A transfer frees its memory only by finishing.
-                    if !frame.is_fair(bytes as u64 * REQUEST_COPIES) && !flow.has_transfer.load(SeqCst) {
+                    if admission.is_none() && !flow.has_transfer.load(SeqCst) {
                         return Ok(false);
                     }
                     state.charge = lock(&flow.budget).charge(0);
