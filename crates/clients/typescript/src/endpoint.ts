@@ -156,7 +156,9 @@ export class Endpoint {
 
   #createPool(options: buildConnector.BuildOptions, isBackground: boolean): Pool {
     // Its type leaves out the socket that it returns.
-    const open = buildConnector({ ...options, lookup: this.resolver.lookup }) as (...args: Parameters<buildConnector.connector>) => Socket;
+    const open = buildConnector({ ...options, lookup: this.resolver.lookup }) as (
+      ...args: Parameters<buildConnector.connector>
+    ) => Socket;
     const connect: buildConnector.connector = (target, callback) => {
       const socket = open(target, (...outcome) => {
         this.#connecting.delete(socket);

@@ -48,7 +48,7 @@ class Lateness:
 
     def on_response(self, attempt: Attempt, now: float) -> None:
         """A repeat shows how long a node that works takes."""
-        if self._own and self._own.pop(hash(attempt.request), None):
+        if self._own and self._own.pop(hash(attempt.request), 0.0) > 0:
             self._shared = max(_LATE_SECONDS, 2 * (now - attempt.started))
 
     def _own_of(self, attempt: Attempt) -> float:
