@@ -34,7 +34,7 @@ fn tables_of_options_have_the_real_names() {
             give_up_on(|_: &Error| true);
         Worker: group(""), start(Start::All), concurrency(1), prefetch(0), lease(time), retry_delay(time),
             timeout(time), shutdown_timeout(time), batches(1, time);
-        Workflow: key(""), keep(time), timeout(time), on_failure(OnFailure::Park);
+        Workflow: key(""), group(""), keep(time), timeout(time), on_failure(OnFailure::Park);
         Step: after(""), when(When::Ended);
         Lock: limit(1), owner(""), timeout(time);
     };

@@ -15,6 +15,7 @@ pub(crate) mod redelivery;
 mod redrive;
 mod reply;
 mod rows;
+mod stored_group;
 pub(crate) mod workflows;
 
 pub use catalog::*;

@@ -131,6 +131,10 @@ pub struct Job {
     pub sent_at: String,
     /// RFC 3339.
     pub ended_at: Option<String>,
+    /// Its tenant, which is its `groupId` in a standard queue. Absent if it has none, or was sent below feature
+    /// level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group_id: Option<String>,
     /// Its attribute `job`. This and the following fields need feature level 5.
     pub name: Option<String>,
     /// The first 4 KiB of its body. Null in a listing, and without the permission `peek`.
@@ -249,6 +253,11 @@ pub struct WorkflowRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub key: Option<String>,
+    /// The tenant of all its jobs, up to 128 characters. By default it is the `groupId` of the jobs that have
+    /// one. Each tenant has its own keys. Needs feature level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
+    pub group_id: Option<String>,
     /// Seconds for which its records last after its end, 1 minute to 30 days. Default 1 day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "seconds")]
@@ -309,6 +318,10 @@ pub struct WorkflowJob {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub key: Option<String>,
+    /// The workflow's tenant, which is also the default. Needs feature level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
+    pub group_id: Option<String>,
     /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
@@ -325,6 +338,9 @@ pub struct Workflow {
     /// 32 hexadecimal digits.
     pub id: String,
     pub key: Option<String>,
+    /// Its tenant. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group_id: Option<String>,
     pub state: WorkflowState,
     /// Absent unless its timeout has cancelled it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -154,6 +154,21 @@ def test_a_new_queue_is_safe_and_an_existing_one_is_left_alone(client, name):
     assert (existing.info()["retry"], existing.info()["redrive"]) == (None, None)
 
 
+def test_a_workflow_and_the_jobs_that_it_adds_have_its_tenant(client, name):
+    queue = client.message_queue(name)
+    leaf = queue.job(name="leaf")(lambda job: None)
+    root = queue.job(name="root")(lambda job: job.add("a", {"k": leaf.call()}))
+    queue.create(fair_groups=True)
+    flows = [client.workflow(key=name, group="a"), client.workflow(key=name)]
+    flows[0].step("a", [root.call()])
+    flows[1].step("a", [root.options(group="b").call()])
+    with working(queue):
+        for flow, tenant in zip(flows, "ab", strict=True):
+            handle = flow.start()
+            assert handle.wait(WAIT)["groupId"] == tenant
+            assert [job["groupId"] for job in handle.jobs("a")] == [tenant] * 2
+
+
 def test_a_job_backs_off_if_its_queue_has_no_dead_letter_queue(client, name):
     queue = client.message_queue(name)
     queue.create()

@@ -277,6 +277,19 @@ test('a job adds pages of jobs, also on a retry, and a join reads their results 
   assert.equal(await flow.cancel(), false);
 });
 
+test('each tenant has its own keys of workflows', async (t) => {
+  const client = connect(t);
+  const queue = newQueue(client);
+  const job = queue.job('nothing', () => null);
+  await queue.create({ fairGroups: true });
+  for (const group of ['a', 'b']) {
+    const flow = client.workflow({ key: queue.name, group });
+    flow.step('only', [job.call()]);
+    const handle = await flow.start();
+    assert.deepEqual([handle.duplicate, (await handle.status()).groupId], [false, group]);
+  }
+});
+
 test('after a failure, `when` picks the steps, and a parked workflow continues after a replay', async (t) => {
   const client = connect(t);
   const queue = newQueue(client);

@@ -61,6 +61,12 @@ impl Workflow {
         self
     }
 
+    /// Makes all its jobs those of one tenant, whose turns, pause and limits they follow. Needs release 0.8.
+    pub fn group(mut self, group: impl Into<String>) -> Self {
+        self.request.group_id = Some(group.into());
+        self
+    }
+
     /// Sets how long its records last after its end, from a minute to 30 days. The default is a day.
     pub fn keep(mut self, keep: Duration) -> Self {
         self.request.keep = Some(whole_seconds(keep));

@@ -261,11 +261,12 @@ impl NewMessage {
         (job.queue, job.body, job.attributes) = (queue, self.body.get().to_owned(), self.attributes);
         (job.delay, job.priority) = (rest.delay.take(), rest.priority.take());
         (job.max_attempts, job.backoff) = (rest.max_attempts.take(), rest.backoff.take());
-        if rest == Controls::default() && self.lane.is_none() && self.dedup_id.is_none() {
+        job.group_id = self.lane;
+        if rest == Controls::default() && self.dedup_id.is_none() {
             return Ok(job);
         }
         Err(LanewayError::invalid(
-            "a workflow's job takes only attributes, a delay, a priority, max_attempts and a backoff",
+            "a workflow's job takes only attributes, a group, a delay, a priority, max_attempts and a backoff",
         ))
     }
 

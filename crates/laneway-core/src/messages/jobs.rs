@@ -48,6 +48,11 @@ macro_rules! slot_id {
             pub fn slot(self) -> Slot {
                 Slot(u16::try_from(self.0 % u128::from(SLOTS)).expect("a remainder of 1024 fits u16"))
             }
+
+            #[must_use]
+            pub fn in_slot(self, slot: Slot) -> Self {
+                Self(self.0 - self.0 % u128::from(SLOTS) + u128::from(slot.0))
+            }
         }
 
         impl fmt::Display for $name {
@@ -89,11 +94,6 @@ impl JobId {
             QueueId(0),
             (hash % u128::from(SLOTS)).try_into().unwrap_or(0),
         ))
-    }
-
-    #[must_use]
-    pub fn in_slot(self, slot: Slot) -> Self {
-        Self(self.0 - self.0 % u128::from(SLOTS) + u128::from(slot.0))
     }
 }
 
@@ -360,6 +360,11 @@ pub struct JobView {
 }
 
 impl JobView {
+    /// Its tenant. A record from below feature level 8 has none.
+    pub fn group(&self) -> Option<&str> {
+        self.record.spec()?.group.as_deref()
+    }
+
     pub fn reference(&self) -> JobRef {
         JobRef::new(self.id, self.record.spec().and_then(|spec| spec.chosen_id))
     }

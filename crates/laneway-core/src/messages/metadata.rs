@@ -59,6 +59,8 @@ settings! {
         DeadLetterOnRetention = "laneway.deadLetterOnRetention", (7, "deadLetterOnRetention");
         /// A standard queue takes groups without a limit for each.
         FairGroups = "laneway.fairGroups", (7, "fairGroups");
+        /// A tenant has the same slot in each such queue of the project. Only the queue's creation sets it.
+        SharedTenantSlots = "laneway.sharedTenantSlots", (8, "shared slots of tenants");
         Encrypted = "laneway.encrypted", (3, "encryptionEnabled");
         /// The queue has had a message with a priority. It stays on.
         Priorities = "laneway.priorities", (3, "priority");

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::jobs::WorkflowId;
 use super::jobs::{JobId, JobOptions};
+use super::stored_group::StoredPlan;
 use super::{Receipt, ReceiptError};
 use crate::command::Block;
 use crate::ids::{CatalogVersion, QueueId, Slot};
@@ -64,7 +65,8 @@ pub struct NewWorkflow {
 }
 
 /// What a workflow's creator decides once.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredPlan", into = "StoredPlan")]
 pub struct Plan {
     pub project: String,
     pub key: Option<String>,
@@ -73,6 +75,8 @@ pub struct Plan {
     /// A dead-lettered job holds its step open.
     pub parks: bool,
     pub steps: Vec<StepPlan>,
+    /// The tenant of all its jobs. Needs feature level 8.
+    pub group: Option<Box<str>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -62,6 +62,7 @@ pub(super) fn job(status: JobStatus) -> wire::Job {
 
 fn add_details(job: &mut wire::Job, JobDetails { spec, attempts, .. }: JobDetails, arguments: Option<&[u8]>) {
     job.name = Some(String::from(spec.name)).filter(|name| !name.is_empty());
+    job.group_id = spec.group.map(Into::into);
     (job.max_attempts, job.arguments_truncated) = (spec.retry.attempts_max, spec.is_truncated);
     job.arguments = arguments.map(|bytes| {
         if let Ok(text) = std::str::from_utf8(bytes) {
@@ -131,6 +132,7 @@ pub(super) fn workflow(status: WorkflowStatus) -> wire::Workflow {
     (shown.id, shown.key) = (status.id.to_string(), plan.key);
     (shown.state, shown.queues) = (workflow_state(record.state), record.queues);
     (shown.keep, shown.timeout) = (plan.keep_seconds, plan.timeout_seconds);
+    shown.group_id = plan.group.map(Into::into);
     if plan.parks {
         shown.on_failure = wire::OnFailure::Park;
     }

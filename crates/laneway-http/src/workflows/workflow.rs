@@ -55,6 +55,7 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         keep_seconds: body.keep,
         timeout_seconds: body.timeout,
         parks: body.on_failure == Some(wire::OnFailure::Park),
+        group: body.group_id,
         steps,
     };
     let (project, key) = (call.caller().project(), call.idempotency_key()?);
@@ -216,6 +217,7 @@ async fn step_jobs(call: &Call, given: Vec<wire::WorkflowJob>) -> Result<Vec<Ste
         outgoing.job.retry =
             job_retry(given.max_attempts, given.backoff, true).map_err(ApiError::bad_request)?;
         outgoing.message.trace_parent = trace_parent;
+        outgoing.message.group_id = given.group_id;
         let key = given.key;
         jobs.push(StepJob { key, queue, outgoing });
     }

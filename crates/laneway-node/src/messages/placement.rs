@@ -3,8 +3,10 @@
 //! Only the slot's partition can recognize a duplicate or keep an order. So every node and every release must
 //! make the same choice for the same keys.
 
-use laneway_core::ids::Slot;
+use laneway_core::ids::{QueueId, Slot};
+use laneway_core::internal::controls::Flag;
 use laneway_core::internal::jobs::JobId;
+use laneway_core::messages::standard_slot;
 
 use super::Queue;
 use super::idempotency::{hash64, hash128};
@@ -46,7 +48,7 @@ pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
     let by_key = keys.unique.or(keys.dedup).or(keys.source);
     let slot = match (group, keys.chosen, by_key) {
         _ if queue.is_fifo() => queue.group_slot(keys.group.unwrap_or_default()),
-        (Some(group), ..) if is_keyed || by_key.is_none() => queue.hashed_slot(tenant_hash(group)),
+        (Some(group), ..) if is_keyed || by_key.is_none() => tenant_slot(queue, group),
         (_, Some(id), _) if !queue.single_slot => id.slot(),
         (.., Some(key)) => queue.hashed_slot(hash64(&key)),
         _ => queue.hashed_slot(keys.batch_hash),
@@ -59,15 +61,18 @@ pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
     }
 }
 
-/// Selects the one standard lane of a tenant. Per-key limits rely on there being only one.
-pub(super) fn tenant_hash(tenant: &str) -> u64 {
-    hash64(&(tenant, 0_u64))
+/// The one slot of a tenant's messages in a standard queue. Per-key limits rely on there being only one.
+pub(super) fn tenant_slot(queue: &Queue, tenant: &str) -> Slot {
+    let hash = hash64(&(tenant, 0_u64));
+    if queue.has(Flag::SharedTenantSlots) && !queue.single_slot {
+        standard_slot(QueueId(hash64(&queue.project)), hash)
+    } else {
+        queue.hashed_slot(hash)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use laneway_core::internal::controls::Flag;
-
     use super::*;
     use crate::internal::test_util::TestCluster;
     use crate::messages::{NewQueue, QueuePatch, QueueRef, QueueType};
@@ -113,7 +118,7 @@ mod tests {
             ..plain.clone()
         };
         let [unique, dedup, source] = [UNIQUE, DEDUP, SOURCE].map(|key| plain.hashed_slot(hash64(&key)));
-        let [group, tenant] = ["g", "t"].map(|name| plain.hashed_slot(tenant_hash(name)));
+        let [group, tenant] = ["g", "t"].map(|name| plain.hashed_slot(hash64(&(name, 0_u64))));
         let (batch, chosen, home) = (plain.hashed_slot(6), JobId(CHOSEN).slot(), plain.home_slot());
         let slots = [unique, dedup, source, group, tenant, batch, chosen, home];
         assert_eq!(

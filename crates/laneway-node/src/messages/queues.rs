@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::internal::controls::Flag;
 use laneway_core::messages::{
     AdminAction, AdminCommand, AdminError, AdminReply, Idempotency, MessageReply, Operation, QueueAction,
-    QueueKey, Rejection,
+    QueueKey, QueueType, Rejection,
 };
+use laneway_raft::FeatureLevel;
 
 use super::idempotency::idempotency;
 use super::leader::Apply;
@@ -41,11 +43,18 @@ impl Messages {
     /// queues.
     pub async fn create_internal_queue(
         &self,
-        new: NewQueue,
+        mut new: NewQueue,
         key: Option<&str>,
     ) -> Result<(Arc<Queue>, bool), Error> {
         validate::queue_name(&new.name)?;
         let idempotency = idempotency(key, ("create", &new.project), &new)?;
+        let is_set = |flag| new.settings.flag(flag) == Some(true);
+        if new.queue_type == QueueType::Standard
+            && (is_set(Flag::Keys) || is_set(Flag::FairGroups))
+            && self.router.feature_level() >= FeatureLevel::RELEASE_0_8
+        {
+            new.settings.set_flag(Flag::SharedTenantSlots, true);
+        }
         match self.administer(idempotency, AdminAction::Create(new)).await? {
             AdminReply::Queue { queue, created } => Ok((queue, created)),
             other => Err(unexpected(&other).into()),

@@ -265,6 +265,7 @@ fn describe_job(job: &Job) -> String {
             ("job", Some(&job.id)),
             ("name", job.name.as_ref()),
             ("queue", Some(&job.queue)),
+            ("group", job.group_id.as_ref()),
             ("message", Some(&job.message_id)),
             ("workflow", job.workflow.as_ref()),
             ("step", job.step.as_ref()),
@@ -320,6 +321,7 @@ fn describe_workflow(workflow: &Workflow) -> String {
         &[
             ("workflow", Some(&workflow.id)),
             ("key", workflow.key.as_ref()),
+            ("group", workflow.group_id.as_ref()),
             ("state", Some(&workflow.state.as_str().to_owned())),
             (
                 "reason",

@@ -37,6 +37,7 @@ fn plan() -> Plan {
         keep_seconds: 8,
         timeout_seconds: 9,
         parks: true,
+        group: None,
         steps: vec![
             step("a", &[], When::Succeeded),
             step("b", &[0], When::Failed),
@@ -259,6 +260,7 @@ fn spec() -> JobSpec {
             backoff: Some(RetryPolicy::default()),
         },
         is_truncated: true,
+        group: None,
     }
 }
 
@@ -312,6 +314,24 @@ fn commands_of_detailed_jobs_are_golden() {
         encode(&[Keep::No, Keep::Seconds(49)]),
         encode(&[None, Some(49_u32)])
     );
+}
+
+#[test]
+fn tenants_of_jobs_and_workflows_are_golden() {
+    let group = Some("acme".into());
+    let both = (
+        JobSpec {
+            group: group.clone(),
+            ..spec()
+        },
+        Plan {
+            group,
+            parks: false,
+            ..plan()
+        },
+    );
+    let stored = golden("job-tenants-1.bin", &encode(&both));
+    assert_eq!(decode::<(JobSpec, Plan)>(&stored).unwrap(), both);
 }
 
 #[test]

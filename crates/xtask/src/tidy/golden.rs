@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 92] = [
+const FILES: [&str; 93] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -92,6 +92,7 @@ const FILES: [&str; 92] = [
     "delete-records-entry-1.bin",
     "job-details-entry-1.bin",
     "job-details-rows-1.bin",
+    "job-tenants-1.bin",
     "catalog-access-entry-5.bin",
     "catalog-access-rows-5.bin",
     "catalog-access-entry-6.bin",

@@ -265,11 +265,14 @@ class InMemoryBroker:
 
     def _start(self, request: Any) -> object:
         key = request.get("key")
-        if key and (first := next((each for each in self._workflows.values() if each.key == key), None)):
+        items = [request, *(job for step in request["steps"] for job in step["jobs"])]
+        group = next((item["groupId"] for item in items if item.get("groupId")), None)
+        twins = (each for each in self._workflows.values() if (each.key, each.group) == (key, group))
+        if key and (first := next(twins, None)):
             return {"id": first.id, "duplicate": True}
         steps = {each["name"]: Step(each["name"], each["after"], each["when"]) for each in request["steps"]}
         _check_steps(steps, len(request["steps"]))
-        workflow = Workflow(key, request.get("onFailure") == "park", steps)
+        workflow = Workflow(key, request.get("onFailure") == "park", steps, group)
         self._workflows[workflow.id] = workflow
         for each in request["steps"]:
             self._add({"jobs": each["jobs"]}, workflow.id, each["name"])
@@ -283,7 +286,7 @@ class InMemoryBroker:
         for item in request["jobs"]:
             results.append({"duplicate": item.get("key") in step.jobs})
             if not results[-1]["duplicate"]:
-                job, _ = self._store(item["queue"], item)
+                job, _ = self._store(item["queue"], item | {"groupId": self._workflows[id].group})
                 job.workflow, job.step = self._workflows[id], name
                 job.sent.state = "ready" if step.state == "running" else "waiting"
                 step.jobs[item.get("key", job.sent.id)] = job

@@ -106,6 +106,7 @@ class Workflow:
     key: str | None
     parks: bool
     steps: dict[str, Step]
+    group: str | None
     id: str = field(default_factory=new_id)
     state: str = "running"
 
@@ -154,4 +155,5 @@ class Workflow:
             {"name": step.name, "after": step.after, "when": step.when, "state": step.state}
             for step in self.steps.values()
         ]
-        return {"id": self.id, "key": self.key, "state": self.state, "steps": steps}
+        tenant = {"groupId": self.group} if self.group else {}
+        return {"id": self.id, "key": self.key, "state": self.state, "steps": steps} | tenant

@@ -46,6 +46,7 @@ _SHORT_POLL_PAUSE = 0.25
 _SHORT_POLL_TURN = 0.005
 # The least time between two polls of one wait, and between two short polls of one connection.
 _POLL_PAUSE = 0.05
+_STEP_JOB_OPTIONS = ("delay", "priority", "attributes", "max_attempts", "backoff", "group")
 _PAGE_JOBS_MAX = 1000
 # The broker takes 16 MiB, and one message can have 4.
 _PAGE_BYTES_MAX = 8 << 20
@@ -54,6 +55,8 @@ _PAGE_BYTES_MAX = 8 << 20
 class WorkflowOptions(TypedDict, total=False):
     key: str | None
     """While a workflow with this key is kept, `start` returns that one."""
+    group: str | None
+    """The tenant of all its jobs, whose turns, pause and limits they follow. Needs release 0.8."""
     keep: int | timedelta
     """Seconds for which states and results can be read after the end. Default a day."""
     timeout: int | timedelta
@@ -125,7 +128,7 @@ def step_job(call: JobCall, **fields: str) -> StepJob:
     if not isinstance(call, JobCall):
         raise TypeError("a step takes what a job's call(...) returns")
     for name, value in call.options.items():
-        if value is not None and name not in ("delay", "priority", "attributes", "max_attempts", "backoff"):
+        if value is not None and name not in _STEP_JOB_OPTIONS:
             raise TypeError(f"a job in a workflow cannot have {name!r}")
     return StepJob({"queue": call.queue, **call._item(), **fields}, call._retries())
 
@@ -426,6 +429,7 @@ class Plan:
         check_names(options, WorkflowOptions)
         self._settings = _json.given(
             key=options.get("key"),
+            groupId=options.get("group"),
             keep=_durations.whole_seconds(options.get("keep")),
             timeout=_durations.whole_seconds(options.get("timeout")),
             onFailure=options.get("on_failure"),

@@ -15,6 +15,8 @@ import { withQueues } from './queue.js';
 export interface WorkflowOptions {
   /** While the record of a workflow with this key lasts, `start` returns that one. */
   key?: string;
+  /** The tenant of all its jobs, whose turns, pause and limits they follow. It needs release 0.8. */
+  group?: string;
   /** How long its records last after its end. The default is a day. */
   keepMs?: number;
   /** It is cancelled after this time, at most 90 days. The default is 7 days. */
@@ -39,10 +41,16 @@ export class Workflow {
 
   /** @internal */
   constructor(transport: Transport, options: WorkflowOptions) {
-    checkOptions('a workflow', options, ['key', 'keepMs', 'timeoutMs', 'onFailure']);
-    const { key, keepMs, timeoutMs, onFailure } = options;
+    checkOptions('a workflow', options, ['key', 'group', 'keepMs', 'timeoutMs', 'onFailure']);
+    const { key, group, keepMs, timeoutMs, onFailure } = options;
     this.#transport = transport;
-    this.#settings = { key, keep: toSeconds('keepMs', keepMs), timeout: toSeconds('timeoutMs', timeoutMs), onFailure };
+    this.#settings = {
+      key,
+      groupId: group,
+      keep: toSeconds('keepMs', keepMs),
+      timeout: toSeconds('timeoutMs', timeoutMs),
+      onFailure,
+    };
   }
 
   /** Adds a step, whose jobs run in parallel. Returns its name, for `after`. */

@@ -73,8 +73,10 @@ export class Store {
     return { entry, duplicate: false };
   }
 
-  addFlow({ key, steps, keep, timeout, onFailure }: wire.WorkflowRequest, codec: Codec): Flow {
-    const first = key ? [...this.flows.values()].find((flow) => flow.key === key) : undefined;
+  addFlow({ key, groupId, steps, keep, timeout, onFailure }: wire.WorkflowRequest, codec: Codec): Flow {
+    const first = key
+      ? [...this.flows.values()].find((flow) => flow.key === key && flow.groupId === groupId)
+      : undefined;
     if (first) return { ...first, duplicate: true };
     const names = steps.map(({ name }) => name);
     if (new Set(names).size < names.length || steps.some(({ after }) => after?.some((name) => !names.includes(name))))
@@ -82,6 +84,7 @@ export class Store {
     const flow: Flow = {
       id: randomUUID(),
       key,
+      ...(groupId && { groupId }),
       state: 'running',
       createdAt: new Date().toISOString(),
       keep: keep ?? 86_400,
@@ -103,7 +106,8 @@ export class Store {
       const place = JSON.stringify([flow.id, name, key ?? randomUUID()]);
       const first = this.#keyed.get(place);
       if (first) return { id: first.sent.id, duplicate: true };
-      const entry = this.#insert(queue, message, codec, { isJob: true, workflow: flow.id, step: name });
+      const kind = { isJob: true, workflow: flow.id, step: name };
+      const entry = this.#insert(queue, { ...message, groupId: flow.groupId }, codec, kind);
       if (step.state === 'waiting') entry.sent.state = 'waiting';
       this.#keyed.set(place, entry);
       step.jobs.push(entry);

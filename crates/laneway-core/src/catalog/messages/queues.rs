@@ -5,15 +5,19 @@ use std::sync::Arc;
 use super::{AdminResult, MessageCatalog};
 use crate::catalog::{CatalogMachine, CatalogRowKey, CatalogTombstoneRow, Changed};
 use crate::ids::CatalogVersion;
+use crate::messages::metadata::Flag;
 use crate::messages::{
     AdminError, AdminKey, AdminReply, DeadLetterPolicy, DedupScope, METADATA_BYTES_MAX, NewQueue, Queue,
     QueueKey, QueuePatch, Settings,
 };
 
 impl CatalogMachine {
-    pub(super) fn create_message_queue(&mut self, new: NewQueue) -> AdminResult {
+    pub(super) fn create_message_queue(&mut self, mut new: NewQueue) -> AdminResult {
         let catalog = self.messages();
         if let Some(queue) = catalog.find(&new.project, &QueueKey::Name(new.name.clone())) {
+            // The broker chooses this flag, so it is not compared.
+            let flag = Flag::SharedTenantSlots;
+            new.settings.set_flag(flag, queue.has(flag));
             let defaults = Settings {
                 metadata: queue.usage_metadata(),
                 ..Settings::default()

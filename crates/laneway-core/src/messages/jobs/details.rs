@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::JobId;
 use crate::command::Block;
 use crate::ids::{Offset, QueueId};
+use crate::messages::stored_group::StoredSpec;
 use crate::messages::{Position, RetryPolicy, Settings};
 use crate::time::WallTime;
 
@@ -78,7 +79,8 @@ pub struct RestoredJob {
 }
 
 /// What the sender says about a job.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredSpec", into = "StoredSpec")]
 pub struct JobSpec {
     pub name: Box<str>,
     /// While a record with this id lasts, a send is a duplicate. Such a job is alone in its `SendLane`.
@@ -86,6 +88,8 @@ pub struct JobSpec {
     pub retry: JobRetry,
     /// The body is longer than the arguments that are kept.
     pub is_truncated: bool,
+    /// Its tenant. Needs feature level 8.
+    pub group: Option<Box<str>>,
 }
 
 /// A job's own retry settings, each of which replaces the queue's.

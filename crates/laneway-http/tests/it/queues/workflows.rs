@@ -5,6 +5,7 @@ mod operations;
 mod prefetch;
 mod sleep;
 mod start;
+mod tenants;
 mod weekend;
 
 use laneway_node::EncryptionKey;

@@ -28,6 +28,7 @@ impl Described {
     /// `seal` returns `None` if the arguments need no encryption.
     pub(super) fn new(
         job: JobRequest,
+        group: Option<&str>,
         attributes: &[Attribute],
         body: &[u8],
         seal: impl FnOnce(&[u8]) -> Result<Option<Vec<u8>>, RequestError>,
@@ -40,6 +41,7 @@ impl Described {
                 chosen_id: job.chosen_id,
                 retry: job.retry,
                 is_truncated: start.len() < body.len(),
+                group: group.map(Into::into),
             },
             arguments: seal(&marked)?.unwrap_or(marked),
         })
@@ -99,7 +101,10 @@ impl Messages {
             ..
         } = outgoing;
         let encrypts = controls.encrypts || queue.is_encrypted();
-        Described::new(*job, &message.attributes, &message.body, |arguments| {
+        let group = message.group_id.as_deref().or(message.tenant.as_deref());
+        let group =
+            group.filter(|_| !queue.is_fifo() && self.router.feature_level() >= FeatureLevel::RELEASE_0_8);
+        Described::new(*job, group, &message.attributes, &message.body, |arguments| {
             self.keyring.seal_body(&queue.name, arguments, encrypts)
         })
     }

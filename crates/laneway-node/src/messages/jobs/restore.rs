@@ -101,6 +101,11 @@ impl<'a> Restoration<'a> {
         };
         let described = Described::new(
             JobRequest { chosen_id, retry },
+            stored
+                .envelope
+                .group_id
+                .as_deref()
+                .filter(|_| stored.header().is_keyed),
             &stored.envelope.attributes,
             &body,
             seal,

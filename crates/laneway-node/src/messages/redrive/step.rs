@@ -22,7 +22,7 @@ use crate::messages::idempotency::hash64;
 use crate::messages::jobs::restore::Restoration;
 use crate::messages::leader::{Apply, Leader};
 use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
-use crate::messages::placement::tenant_hash;
+use crate::messages::placement::tenant_slot;
 use crate::messages::{Error, Messages, Queue, RedriveCounts, WallTime};
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, unreadable};
@@ -200,7 +200,7 @@ impl Step {
             if let Some(mut stored) = stored {
                 records.add(position, &mut stored, Some(held.destination));
                 let (copies, keys, blob) = parts
-                    .entry(table.route(batch.slot_of(held, &stored)))
+                    .entry(table.route(batch.slot_of(held, &stored, owner)))
                     .or_default();
                 copies.push(batch.copy(held, &mut stored, on_expired, owner, blob));
                 keys.extend(stored.moved_key(position));
@@ -303,21 +303,22 @@ impl HeldBatch {
     }
 
     /// Must give the same slot on every attempt.
-    fn slot_of(&self, held: &Held, stored: &Stored) -> Slot {
+    fn slot_of(&self, held: &Held, stored: &Stored, owner: &Messages) -> Slot {
         let (header, envelope) = (stored.header(), &stored.envelope);
-        let tenant = envelope
-            .group_id
-            .as_deref()
-            .filter(|_| header.is_keyed)
-            .map(tenant_hash);
-        let hash = tenant.or_else(|| header.unique_key.map(|_| hash64(&envelope.id_seed)));
+        let of_tenant = |destination| {
+            let tenant = envelope.group_id.as_deref().filter(|_| header.is_keyed)?;
+            owner.catalog(|catalog| Some(tenant_slot(catalog.queue(destination)?, tenant)))
+        };
+        let of_unique_key = |destination| {
+            let hash = header.unique_key.as_ref().map(|_| hash64(&envelope.id_seed))?;
+            Some(standard_slot(destination, hash))
+        };
         match (self.redrive.destination_slot, self.redrive.destination) {
             (Some(slot), _) => slot,
             (None, Some(destination)) if self.queue.is_fifo() => Slot::of(destination, &held.group),
-            (None, Some(destination)) if hash.is_some() => {
-                standard_slot(destination, hash.unwrap_or_default())
-            }
-            (None, _) => held.position.lane.slot(),
+            (None, destination) => destination
+                .and_then(|queue| of_tenant(queue).or_else(|| of_unique_key(queue)))
+                .unwrap_or_else(|| held.position.lane.slot()),
         }
     }
 
@@ -352,7 +353,7 @@ impl HeldBatch {
         RedriveCopy {
             from: held.position,
             queue: held.destination,
-            slot: self.slot_of(held, stored),
+            slot: self.slot_of(held, stored, owner),
             group: held.group.clone(),
             age,
             block: stored.copy_to(blob),

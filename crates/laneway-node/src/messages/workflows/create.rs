@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use laneway_core::ids::CatalogVersion;
+use laneway_core::ids::{CatalogVersion, Slot};
 use laneway_core::internal::controls::{Due, Flag};
 use laneway_core::internal::jobs::{JobId, JobOptions, MEMBER_RECORD_BYTES};
 use laneway_core::internal::workflows::{
@@ -12,6 +12,7 @@ use laneway_core::messages::{MessageReply, Rejection};
 
 use super::change::ChangeWorkflow;
 use super::read::{WorkflowStatus, step_index};
+use super::tenant;
 use crate::api::RequestError;
 use crate::messages::idempotency::hash128;
 use crate::messages::jobs::errors::{done_but_unread, failed, refused, step_not_found};
@@ -37,6 +38,8 @@ pub struct WorkflowRequest {
     /// By default a week.
     pub timeout_seconds: Option<u32>,
     pub parks: bool,
+    /// The tenant of all its jobs. By default it is the group of those that have one. Needs feature level 8.
+    pub group: Option<String>,
     pub steps: Vec<StepRequest>,
 }
 
@@ -93,17 +96,20 @@ impl Messages {
     pub fn create_workflow<'a>(
         &'a self,
         project: &'a str,
-        new: WorkflowRequest,
+        mut new: WorkflowRequest,
         idempotency_key: Option<&'a str>,
     ) -> Response<'a, (WorkflowStatus, bool)> {
         Box::pin(async move {
+            new.share_tenant().map_err(failed)?;
             let plan = plan(project, &new).map_err(failed)?;
             self.require_records().await?;
-            let named = match (&new.key, idempotency_key) {
-                (Some(key), _) => Some(hash128(&("workflow", project, key))),
-                (None, key) => key.map(|key| hash128(&("workflow request", project, key))),
+            let named = match (&new.key, &new.group) {
+                (Some(key), None) => Some(hash128(&("workflow", project, key))),
+                (Some(key), Some(group)) => Some(hash128(&("tenant's workflow", project, group, key))),
+                (None, _) => idempotency_key.map(|key| hash128(&("workflow request", project, key))),
             };
             let id = WorkflowId(named.unwrap_or_else(rand::random));
+            let id = self.tenants_slot(&new).await?.map_or(id, |slot| id.in_slot(slot));
             let mut jobs = Vec::new();
             for (at, step) in (0..).zip(&new.steps) {
                 jobs.extend(place(at, &step.name, &step.jobs));
@@ -120,7 +126,7 @@ impl Messages {
                 }
             };
             let duplicate = match self
-                .store_jobs(project, plan.stored_bytes(), &jobs, &create)
+                .store_jobs(project, id.slot(), plan.stored_bytes(), &jobs, &create)
                 .await?
             {
                 // A random id can only meet this request's own earlier attempt.
@@ -144,7 +150,7 @@ impl Messages {
         id: WorkflowId,
         step: &'a str,
         receipt: &'a str,
-        jobs: Vec<StepJob>,
+        mut jobs: Vec<StepJob>,
     ) -> Response<'a, Vec<(JobId, bool)>> {
         Box::pin(async move {
             let receipt: Receipt = receipt
@@ -157,6 +163,7 @@ impl Messages {
             }
             let workflow = self.read_workflow(project, id).await?.workflow;
             let at = step_index(&workflow, step).ok_or_else(step_not_found)?;
+            tenant::inherit(workflow.plan.group.as_deref(), &mut jobs).map_err(failed)?;
             let jobs: Vec<_> = place(at, step, &jobs).collect();
             if let Some(keyless) = jobs.iter().find(|placed| placed.job.key.is_none()) {
                 return Err(keyless.naming(&Error::invalid("key is required, so that a retry adds nothing")));
@@ -165,7 +172,7 @@ impl Messages {
                 Some(options) => WorkflowCommand::AddDetailed(id, receipt, jobs, options),
                 None => WorkflowCommand::Add(id, receipt, jobs),
             };
-            match self.store_jobs(project, 0, &jobs, &add).await? {
+            match self.store_jobs(project, id.slot(), 0, &jobs, &add).await? {
                 WorkflowReply::Added(added) => {
                     for (placed, _) in jobs.iter().zip(&added).filter(|(_, (_, duplicate))| !duplicate) {
                         self.count_named(&placed.job.queue, 1, 0);
@@ -183,6 +190,7 @@ impl Messages {
     async fn store_jobs(
         &self,
         project: &str,
+        slot: Slot,
         plan_bytes: u64,
         jobs: &[Placed<'_>],
         command: &(dyn Fn(NewJobs, Option<Vec<JobOptions>>) -> WorkflowCommand + Sync),
@@ -199,6 +207,9 @@ impl Messages {
             let Some(queues) = self.queues_of(jobs).await? else {
                 continue;
             };
+            for (placed, queue) in jobs.iter().zip(&queues) {
+                tenant::check_slot(queue, placed.job, slot).map_err(|error| placed.naming(&error))?;
+            }
             let (new, mut blob) = self.frames(jobs, &queues)?;
             let options = jobs.iter().zip(&queues).map(|(placed, queue)| {
                 Ok::<_, RequestError>(self.describe(queue, &placed.job.outgoing)?.write(&mut blob))
@@ -270,7 +281,6 @@ impl Messages {
             )));
         }
         for (field, is_given) in [
-            ("groupId", message.group_id.is_some() || message.tenant.is_some()),
             ("dedupId", message.dedup_id.is_some()),
             ("uniqueKey", controls.unique.is_some()),
             ("ttl", controls.ttl_ms.is_some() || message.ttl_ms.is_some()),
@@ -297,7 +307,8 @@ impl Messages {
                 .keyring
                 .seal_body(&queue.name, &message.body, queue.is_encrypted());
             let sealed = sealed.map_err(|error| placed.naming(&error.into()))?;
-            let mut envelope = envelope(message, controls, false, true);
+            let is_keyed = message.tenant.is_some() && queue.takes_groups();
+            let mut envelope = envelope(message, controls, is_keyed, true);
             envelope.id_seed = rand::random();
             new.push(NewJob {
                 step: placed.step,
@@ -363,6 +374,7 @@ fn plan(project: &str, new: &WorkflowRequest) -> Result<Plan, Error> {
         keep_seconds: new.keep_seconds.unwrap_or(DAY_SECONDS),
         timeout_seconds: new.timeout_seconds.unwrap_or(7 * DAY_SECONDS),
         parks: new.parks,
+        group: new.group.as_deref().map(Into::into),
         steps: steps.collect::<Result<_, _>>()?,
     };
     match (0..=u8::MAX)

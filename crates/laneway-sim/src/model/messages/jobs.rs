@@ -1,12 +1,12 @@
 //! Job controls: due times, unique keys, expiry, priorities and limits.
 
-use laneway_core::ids::{MessageId, Offset, QueueId, Slot};
+use laneway_core::ids::{MessageId, Offset, QueueId};
 use laneway_core::internal::controls::{
     ControlItem, ControlOp, ControlState, Flag, Grant, MovedKey, OnDuplicate, PurgeWaiting, REASON_EXPIRED,
     Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
 };
 use laneway_core::internal::jobs::{JobEnd, Keep};
-use laneway_core::internal::workflows::NewJob;
+use laneway_core::internal::workflows::{NewJob, WorkflowId};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, InFlight, Visible};
 use laneway_core::messages::{
     DeliveryState, ExpiredPrefix, LaneName, MessageReply, Position, Queue, Rejection, Sent, uuid_v7,
@@ -261,10 +261,11 @@ impl MessageModel {
     }
 
     /// Stores the message of a workflow's job. It has no due time until its step starts.
-    pub(super) fn send_member(&mut self, slot: Slot, new: &NewJob, due: Option<WallTime>) -> Position {
+    pub(super) fn send_member(&mut self, id: WorkflowId, new: &NewJob, due: Option<WallTime>) -> Position {
+        let (slot, tenant) = (id.slot(), self.workflows[&id].plan.group.as_deref());
         let (due, now) = (due.unwrap_or(NEVER), self.now.wall);
         let (group, state) = match due <= now {
-            true => (lane_group(new.priority, ""), Visible),
+            true => (lane_group(new.priority, tenant.unwrap_or_default()), Visible),
             false => (SCHEDULED_GROUP.to_owned(), SCHEDULED),
         };
         let position = self.append(

@@ -204,7 +204,7 @@ impl MessageModel {
         workflow.jobs += 1;
         let delay = job.delay_seconds.unwrap_or(queue.settings.delay_seconds);
         let due = (state == StepState::Running).then(|| started.plus_seconds(delay.into()));
-        let mut record = Record::new(&queue, self.send_member(id.slot(), job, due), now, job.seed);
+        let mut record = Record::new(&queue, self.send_member(id, job, due), now, job.seed);
         record.row.member = Some(Member {
             workflow: id,
             step: job.step,

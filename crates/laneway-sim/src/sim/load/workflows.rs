@@ -16,9 +16,9 @@ use laneway_node::internal::jobs::{
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
-use laneway_node::internal::{Accepted, Delivered, Outgoing, ReceiveContext, ReceiveMode};
+use laneway_node::internal::{Accepted, Delivered, Limit, Outgoing, ReceiveContext, ReceiveMode};
 use laneway_node::messages::{
-    DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueueRef, ReceiveRequest,
+    DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueuePatch, QueueRef, ReceiveRequest,
     ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
 };
 use laneway_node::{ErrorClass, FeatureLevel, RequestError};
@@ -61,6 +61,8 @@ struct Run {
     /// A parked workflow is replayed. Only the others are cancelled, so no replay follows the end of a
     /// workflow.
     parks: bool,
+    /// Of every workflow. Only one of its jobs may run at a time.
+    tenant: Option<String>,
     attempts: RefCell<Vec<Attempt>>,
     is_done: Cell<bool>,
 }
@@ -90,6 +92,8 @@ async fn run_queue(connect: impl Fn() -> Client, parks: bool) -> Checked {
         queue: client.request_id(),
         dead_letters: client.request_id(),
         parks,
+        tenant: (parks && client.broker.shared.first_level >= FeatureLevel::RELEASE_0_8)
+            .then(|| "t".to_owned()),
         ..Run::default()
     };
     for (name, policy) in [
@@ -104,6 +108,12 @@ async fn run_queue(connect: impl Fn() -> Client, parks: bool) -> Checked {
                 .map_err(text)
         };
         until("creating a queue", STEP_MAX, create).await?;
+    }
+    if run.tenant.is_some() {
+        until("limiting tenants", STEP_MAX, async || {
+            run.limit_tenants(&mut client).await
+        })
+        .await?;
     }
     let (mut workflows, mut jobs) = (Vec::new(), Vec::new());
     let produce = async {
@@ -124,7 +134,9 @@ async fn run_queue(connect: impl Fn() -> Client, parks: bool) -> Checked {
         client.broker.shared.count("job with a record");
     }
     for ended in &workflows {
-        judge_workflow(ended, &attempts).map_err(|why| format!("{why}: {ended:?}"))?;
+        judge_workflow(ended, &attempts)
+            .and_then(|()| judge_tenant(ended, run.tenant.as_deref()))
+            .map_err(|why| format!("{why}: {ended:?}"))?;
         client.broker.shared.count(match ended.status.workflow.state {
             WorkflowState::Succeeded => "workflow succeeded",
             WorkflowState::Cancelled => "workflow cancelled",
@@ -204,7 +216,42 @@ fn judge_workflow(ended: &Ended, attempts: &[Attempt]) -> Checked {
         .ok_or_else(|| "the outcome does not follow from the jobs".to_owned())
 }
 
+/// Every job names the tenant, and under its limit none starts during a successful attempt of another.
+fn judge_tenant(ended: &Ended, tenant: Option<&str>) -> Checked {
+    let jobs = ended.steps.iter().flatten().map(|status| &status.job);
+    if jobs.clone().any(|job| job.group() != tenant) {
+        return Err("a job is not of its workflow's tenant".to_owned());
+    }
+    let details = jobs.filter_map(|job| job.record.details.as_ref().filter(|_| tenant.is_some()));
+    let attempts: Vec<_> = details.flat_map(|details| &details.attempts).collect();
+    for attempt in &attempts {
+        if let Some((end, AttemptEnd::Succeeded)) = attempt.end
+            && attempts
+                .iter()
+                .any(|other| attempt.started < other.started && other.started < end)
+        {
+            return Err(format!("another job of the tenant started during {attempt:?}"));
+        }
+    }
+    Ok(())
+}
+
 impl Run {
+    async fn limit_tenants(&self, client: &mut Client) -> Checked {
+        let mut patch = QueuePatch::default();
+        let one = Limit {
+            rate: None,
+            in_flight_max: Some(1),
+        };
+        patch.set_limits(Limit::default(), Some(one));
+        let update = client
+            .broker
+            .on_queue(&self.queue, None, async move |api, queue, _| {
+                api.update_queue(queue, patch).await
+            });
+        update.await.map(drop).map_err(text)
+    }
+
     /// Its body tells the worker what to do.
     fn step_job(&self, name: &'static str) -> StepJob {
         let message = NewMessage {
@@ -231,6 +278,7 @@ impl Run {
         WorkflowRequest {
             key: Some(key.to_owned()),
             parks: self.parks,
+            group: self.tenant.clone(),
             steps: vec![
                 step(STEPS[0], &[], When::Succeeded, &["add", second]),
                 step(STEPS[1], &STEPS[..1], When::Succeeded, &["work"]),

@@ -1,7 +1,7 @@
 //! The generator's commands for job records and workflows.
 
 use laneway_core::command::Block;
-use laneway_core::ids::QueueId;
+use laneway_core::ids::{QueueId, Slot};
 use laneway_core::internal::controls::{ControlItem, ControlOp};
 use laneway_core::internal::jobs::*;
 use laneway_core::internal::workflows::*;
@@ -61,7 +61,7 @@ impl Generator {
         let id = WorkflowId(self.rng.random_range(0..WORKFLOW_IDS) << 64 | u128::from(slot.0));
         Some(match self.rng.random_range(0..20) {
             0..10 => {
-                let plan = self.plan();
+                let plan = self.plan(slot);
                 let jobs = self.new_jobs(plan.steps.len(), None);
                 let options = jobs.jobs.iter().map(|_| self.options()).collect();
                 let new = Box::new(NewWorkflow { id, plan, jobs });
@@ -77,7 +77,7 @@ impl Generator {
     }
 
     /// The steps are in any order, and a few plans have a cycle or an unknown step.
-    fn plan(&mut self) -> Plan {
+    fn plan(&mut self, slot: Slot) -> Plan {
         let mut order: Vec<u8> = (0..self.pick(&[0, 1, 2, 2, 3, 3, 4, 4])).collect();
         order.shuffle(&mut self.rng);
         let mut steps = Vec::new();
@@ -104,6 +104,8 @@ impl Generator {
             keep_seconds: self.pick(&[1, 5, 20]),
             timeout_seconds: self.pick(&[10, 50, 3_600, 3_600]),
             parks: self.rng.random(),
+            // A tenant that sends also use.
+            group: self.rng.random_ratio(1, 2).then(|| slot.0.to_string().into()),
             steps,
         }
     }
@@ -245,7 +247,10 @@ impl Generator {
     }
 
     fn options(&mut self) -> JobOptions {
-        let mut spec = JobSpec::default();
+        let mut spec = JobSpec {
+            group: self.pick(&[None, Some("a"), Some("b")]).map(Into::into),
+            ..JobSpec::default()
+        };
         spec.retry.backoff = self.pick(&[None, Some(RetryPolicy::default())]);
         JobOptions {
             spec,

@@ -37,6 +37,7 @@ fn plan(steps: &[(&[u8], When)]) -> Plan {
         keep_seconds: KEEP,
         timeout_seconds: 10_000_000,
         parks: false,
+        group: None,
         steps: steps.collect(),
     }
 }

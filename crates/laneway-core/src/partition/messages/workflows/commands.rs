@@ -197,7 +197,8 @@ impl Engine<'_> {
 
     /// Appends the job's message, and completes its record.
     fn store_member(&mut self, id: WorkflowId, job: &NewJob, number: u32, record: JobRecord) -> JobRecord {
-        let (state, started) = self.tables.workflows[&id].steps[usize::from(job.step)];
+        let workflow = &self.tables.workflows[&id];
+        let (state, started) = workflow.steps[usize::from(job.step)];
         let default_delay = self.tables.queues[&job.queue].queue.settings.delay_seconds;
         let delay_seconds = job.delay_seconds.unwrap_or(default_delay);
         let (is_held, due) = (
@@ -207,7 +208,7 @@ impl Engine<'_> {
         let group = if is_held || due > self.now.wall {
             SCHEDULED_GROUP.to_owned()
         } else {
-            lane_group(job.priority, "")
+            lane_group(job.priority, workflow.plan.group.as_deref().unwrap_or_default())
         };
         let name = LaneName {
             slot: id.slot(),
