@@ -1,5 +1,6 @@
 //! Message queues (`/v1`).
 
+mod groups;
 mod messages;
 mod redrives;
 mod subscriptions;

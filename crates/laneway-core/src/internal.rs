@@ -20,10 +20,12 @@ pub mod history {
 /// Due times, priorities, unique keys, expiry and limits of message queues.
 pub mod controls {
     pub use crate::messages::controls::*;
+    pub use crate::messages::exceptions::{EXCEPTIONS_MAX, UNTIL_RESUMED};
     pub use crate::messages::limits::*;
     pub use crate::messages::metadata::{Flag, Park, Setting, SettingValue};
     pub use crate::messages::queue::standard_slot;
     pub use crate::messages::redelivery::{REDELIVERIES_MAX, YIELDS_MAX};
+    pub use crate::partition::GroupShare;
 }
 
 /// The records of jobs.

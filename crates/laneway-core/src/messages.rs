@@ -6,6 +6,7 @@
 mod catalog;
 mod command;
 pub(crate) mod controls;
+pub(crate) mod exceptions;
 pub(crate) mod jobs;
 pub(crate) mod limits;
 pub(crate) mod metadata;

@@ -51,6 +51,8 @@ pub use checkpoint::LoadError;
 pub use counts::{LaneCounts, QueueCounts, Totals};
 #[doc(hidden)]
 pub use dormant::LaneSizes;
+#[doc(hidden)]
+pub use messages::GroupShare;
 pub use messages::{MessageCounts, MessageTables, MessageView};
 pub use query::{GroupView, LaneView};
 #[doc(hidden)]

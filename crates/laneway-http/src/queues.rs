@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod any_id;
 pub(crate) mod call;
 mod controls;
+pub(crate) mod groups;
 mod job_defaults;
 pub(crate) mod message;
 pub(crate) mod queue;

@@ -2,7 +2,7 @@
 
 mod ports;
 
-pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Setting, Unchanged};
+pub use laneway_core::internal::controls::{Due, Flag, Limit, Once, Rate, Setting, UNTIL_RESUMED, Unchanged};
 pub use laneway_raft::internal::{offload_rest, rare_event, requeue};
 pub use laneway_replica::internal::PipelineFaults;
 pub use laneway_replica::seams::Seams;
@@ -33,6 +33,7 @@ pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::rates::GroupRate;
 pub use crate::lanes::reports::page::Page;
 pub use crate::lanes::reports::queues::QueuePage;
+pub use crate::messages::controls::groups::GroupCounts;
 pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
 pub use crate::messages::jobs::context::Delivered;
 pub use crate::messages::mapped::map_payloads;

@@ -160,6 +160,9 @@ impl Messages {
             &context,
             |(owner, access), countdowns| Box::pin(owner.expire_queues(access, countdowns)),
         );
+        runner.on_catalog_leader(Task::GroupPauses, replicas, self, |owner, ends| {
+            Box::pin(owner.end_pauses(ends))
+        });
     }
 
     /// Begins the names of the attributes that a dead letter gains.

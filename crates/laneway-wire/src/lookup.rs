@@ -64,6 +64,9 @@ pub struct MessageProgress {
     pub state: String,
     /// Null if it only waits for a worker. `group` means earlier messages of its lane or FIFO group.
     pub waiting_for: Option<WaitingFor>,
+    /// Whether `paused` means the pause of its group, and not of the queue. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub group_paused: bool,
     /// Whether the routes that act on a lane's head apply to it.
     pub is_head: bool,
     /// Deliveries so far. They are not kept once it is settled.

@@ -44,6 +44,7 @@ macro_rules! words {
 }
 pub(crate) use words;
 
+mod groups;
 mod jobs;
 mod limits;
 mod message;
@@ -53,6 +54,10 @@ mod results;
 mod settle;
 mod subscription;
 
+pub use groups::{
+    GroupLimitRequest, GroupPauseRequest, GroupRequest, GroupSettings, PausedGroup, QueueGroup,
+    QueueGroupPage,
+};
 pub use jobs::{
     JobBatch, JobMessage, OnDuplicate, PeekedJob, PeekedJobPage, Rate, RescheduleRequest, Rescheduled,
     WaitingFor,

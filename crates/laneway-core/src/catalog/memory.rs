@@ -7,6 +7,7 @@ use super::{CatalogCommand, CatalogMachine, CatalogRowKey, GroupCommand, Setting
 use crate::access::AccessCommand;
 use crate::ids::QueueId;
 use crate::memory::{Gauge, Growth, RowKind, WeighedKey, Weight, content_bytes, count};
+use crate::messages::exceptions::is_exception;
 use crate::messages::metadata::Setting;
 use crate::messages::{AdminAction, AdminCommand, QueueAction, QueueKey, QueuePatch};
 use crate::registry::{RegistryKey, RegistryRow, Table, Write, tables};
@@ -18,8 +19,8 @@ const ROW_BYTES: u64 = 512;
 /// A new queue or group without its names, here or in one partition.
 const QUEUE_BYTES: u64 = 3072;
 
-/// Begins the metadata entries that hold a queue's own settings, such as its limits. There are few, and they
-/// are short.
+/// Begins the metadata entries that hold a queue's own settings, such as its limits. Except for the exceptions
+/// of groups, there are few, and they are short.
 const SETTING_PREFIX: &str = "laneway.";
 
 /// Metadata beyond this size makes the copy in a kept reply count.
@@ -176,7 +177,7 @@ impl CatalogMachine {
         };
         let (metadata, mut old, mut new) = (&queue.settings.metadata, 0, 0);
         for (key, value) in &patch.metadata {
-            if !key.starts_with(SETTING_PREFIX) {
+            if !key.starts_with(SETTING_PREFIX) || is_exception(key) {
                 let entry = |value: &String| content_bytes(key) + content_bytes(value);
                 old += metadata.get(key).map_or(0, entry);
                 new += value.as_ref().map_or(0, entry);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::exceptions::EXCEPTIONS_MAX;
 use super::on_expired::OnExpired;
 use super::{NewRedrive, Queue, QueuePatch, QueueType, Redrive, RedriveCounts, RedriveEstimate, ResourceId};
 use crate::ids::{OFFSET_MAX, Offset, QueueId};
@@ -16,7 +17,7 @@ pub const SUBSCRIPTIONS_MAX: usize = 16;
 /// Redrives listed for one queue. Older ones are forgotten.
 pub const REDRIVE_HISTORY_MAX: usize = 100;
 
-/// Keys and values of a queue's metadata together.
+/// Keys and values of a queue's metadata together, without the exceptions of its groups.
 pub const METADATA_BYTES_MAX: usize = 64 * 1024;
 
 /// Hashes of a client's idempotency key and of the request it came with.
@@ -147,6 +148,9 @@ pub enum AdminError {
     IdempotencyMismatch,
     #[error("too many idempotency keys are remembered; retry later or without a key")]
     IdempotencyFull,
+    #[doc(hidden)]
+    #[error("a queue can have at most {EXCEPTIONS_MAX} pauses and limits of single groups")]
+    ExceptionsFull,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

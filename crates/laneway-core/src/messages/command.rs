@@ -105,11 +105,9 @@ impl MessageCommand {
             }
             Operation::Intervene(actions) => actions
                 .iter_mut()
-                .filter_map(|(_, action)| {
-                    let MessageAction::DeadLetter { block, .. } = action else {
-                        return None;
-                    };
-                    Some(block)
+                .filter_map(|(_, action)| match action {
+                    MessageAction::DeadLetter { block, .. } => Some(block),
+                    MessageAction::Resume(_) | MessageAction::Retry | MessageAction::Delete => None,
                 })
                 .collect(),
             Operation::Receive(_)
@@ -134,6 +132,7 @@ impl MessageCommand {
                 | ControlOp::Expire
                 | ControlOp::Supersede
                 | ControlOp::PurgeWaiting(_)
+                | ControlOp::PurgeGroup(..)
                 | ControlOp::SettleExpired(_)
                 | ControlOp::Retention(_)
                 | ControlOp::ForgetSource(_),

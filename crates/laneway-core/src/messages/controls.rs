@@ -154,6 +154,8 @@ pub enum ControlOp {
     GiveBack(Settle, GiveBack),
     /// Runs on the dead-letter queue, before a replay.
     RestoreJobs(Vec<RestoredJob>),
+    /// Like `PurgeWaiting`, but looks only at the lanes of one group.
+    PurgeGroup(PurgeWaiting, String),
 }
 
 /// One step of a purge that spares the messages in flight.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::exceptions::is_exception;
 use super::metadata::{Flag, Setting};
 use super::{Queue, QueuePatch};
 
@@ -144,10 +145,12 @@ impl Queue {
         self.has(Flag::Priorities) || self.limit().is_set()
     }
 
-    /// The entries that record the queue's use. Creating the queue again does not compare them.
+    /// The entries that record the queue's use, and its exceptions. Creating the queue again does not compare
+    /// them.
     pub(crate) fn usage_metadata(&self) -> BTreeMap<String, String> {
         let entry = |flag: Flag| self.settings.metadata.get_key_value(flag.key());
         let entries = [Flag::Priorities, Flag::Keys].into_iter().filter_map(entry);
+        let entries = entries.chain(self.settings.metadata.iter().filter(|(key, _)| is_exception(key)));
         entries.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 }

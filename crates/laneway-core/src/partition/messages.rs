@@ -35,6 +35,7 @@ mod trim;
 mod usage;
 mod workflows;
 
+pub use controls::groups::GroupShare;
 pub use index::MessageCounts;
 pub use query::MessageView;
 

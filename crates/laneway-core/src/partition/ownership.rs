@@ -140,6 +140,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             | ControlOp::Expire
             | ControlOp::Supersede
             | ControlOp::PurgeWaiting(_)
+            | ControlOp::PurgeGroup(..)
             | ControlOp::Retention(_)
             | ControlOp::ForgetSource(_),
         ) => true,

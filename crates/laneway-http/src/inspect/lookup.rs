@@ -5,9 +5,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::budget::reserve_for_payloads;
 use laneway_node::inspect::{Kind, Scope};
-use laneway_node::internal::FailureSubject;
 use laneway_node::internal::jobs::{NAME_ATTRIBUTE, NOT_DUE};
 use laneway_node::internal::lookup::{Content, FoundMessage, Progress, Stage};
+use laneway_node::internal::{FailureSubject, Wait};
 use laneway_node::messages::MessageId;
 use laneway_node::triage::LetterId;
 use laneway_node::{ErrorClass, RequestError};
@@ -173,6 +173,7 @@ fn to_wire(progress: Progress) -> wire::MessageProgress {
     let mut shown = wire::MessageProgress::default();
     (shown.consumer_group, shown.state) = (progress.group, state_name(progress.stage).to_owned());
     shown.waiting_for = progress.waits_for.and_then(|wait| wait.as_str().parse().ok());
+    shown.group_paused = progress.waits_for == Some(Wait::GroupPaused);
     (shown.is_head, shown.attempts) = (progress.is_head, progress.attempts);
     (shown.error, shown.failed_at) = (progress.error, progress.failed.map(stamp::micros));
     shown.available_at = progress.available.map(stamp::millis);

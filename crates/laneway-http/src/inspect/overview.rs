@@ -74,6 +74,7 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     let warnings = inspector.warnings(call.caller().project()).await;
     body.full_queues = named(&queues, &warnings.full_queues);
     body.retry_only_queues = named(&queues, &warnings.retry_only_queues);
+    body.paused_groups = crate::queues::groups::paused(&call);
 
     let mut attention: Vec<_> = queues.iter().filter(|queue| !queue.reasons.is_empty()).collect();
     attention.sort_by_key(|queue| {

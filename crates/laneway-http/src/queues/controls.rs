@@ -24,7 +24,7 @@ pub(super) async fn write(
         Given::Value(limits) => {
             let per_key = limits
                 .per_key
-                .map(|key| limit("limits.perKey", key.rate, key.max_in_flight));
+                .map(|key| limit("limits.perKey.", key.rate, key.max_in_flight));
             let keep_burst = |mut limit: Limit, stored: fn(&Queue) -> Limit| {
                 let stored = current.and_then(|queue| stored(queue).rate);
                 limit.rate = limit
@@ -33,7 +33,7 @@ pub(super) async fn write(
                 limit
             };
             patch.set_limits(
-                keep_burst(limit("limits", limits.rate, limits.max_in_flight)?, Queue::limit),
+                keep_burst(limit("limits.", limits.rate, limits.max_in_flight)?, Queue::limit),
                 per_key
                     .transpose()?
                     .map(|limit| keep_burst(limit, Queue::key_limit)),
@@ -101,7 +101,11 @@ async fn require_levels(call: &Call, patch: &QueuePatch) -> Result<(), ApiError>
     Ok(())
 }
 
-fn limit(field: &str, rate: Option<wire::Rate>, in_flight_max: Option<u32>) -> Result<Limit, ApiError> {
+pub(super) fn limit(
+    prefix: &str,
+    rate: Option<wire::Rate>,
+    in_flight_max: Option<u32>,
+) -> Result<Limit, ApiError> {
     for (name, value, max) in [
         ("rate.count", rate.map(|rate| rate.count), Rate::COUNT_MAX),
         ("rate.per", rate.map(|rate| rate.per), Rate::PER_SECONDS_MAX),
@@ -109,7 +113,7 @@ fn limit(field: &str, rate: Option<wire::Rate>, in_flight_max: Option<u32>) -> R
     ] {
         if let Some(value) = value.filter(|value| !(1..=max).contains(value)) {
             return Err(ApiError::bad_request(format!(
-                "{field}.{name} must be between 1 and {max}, not {value}"
+                "{prefix}{name} must be between 1 and {max}, not {value}"
             )));
         }
     }
@@ -121,7 +125,7 @@ fn limit(field: &str, rate: Option<wire::Rate>, in_flight_max: Option<u32>) -> R
         && burst > count
     {
         return Err(ApiError::bad_request(format!(
-            "{field}.rate.burst must be between 0 and the count, {count}, not {burst}"
+            "{prefix}rate.burst must be between 0 and the count, {count}, not {burst}"
         )));
     }
     let rate = rate.map(|rate| Rate::new(rate.count, rate.per).with_burst(rate.burst));

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::NOT_DUE;
-use laneway_node::internal::{Accepted, ControlView, Due, Unchanged, map_payloads};
+use laneway_node::internal::{Accepted, ControlView, Due, Unchanged, Wait, map_payloads};
 use laneway_node::messages::{Message, MessageId, MessageState, Messages, PeekedMessage, WallTime};
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
@@ -147,6 +147,7 @@ fn peeked_job(peeked: PeekedMessage, job: ControlView, prefix: &str) -> wire::Pe
     (shown.priority, shown.unique_key) = (job.priority, job.unique_key);
     (shown.deliver_at, shown.expires_at) = (job.due.map(stamp::millis), job.expires.map(stamp::millis));
     shown.waiting_for = job.waits_for.and_then(|wait| wait.as_str().parse().ok());
+    shown.group_paused = job.waits_for == Some(Wait::GroupPaused);
     if job.due == Some(NOT_DUE) {
         (shown.deliver_at, shown.waiting_for, shown.waits_for_step) = (None, None, true);
     }

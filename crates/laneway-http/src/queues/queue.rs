@@ -12,7 +12,7 @@ use laneway_wire::input::boolean;
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};
-use super::{controls, job_defaults};
+use super::{controls, groups, job_defaults};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::sending::{retry_policy, shown_retry_policy};
@@ -179,6 +179,7 @@ fn queue_type(kind: wire::QueueType) -> QueueType {
 async fn respond(call: &Call, status: StatusCode, stored: Arc<Queue>) -> Response {
     let mut queue = with_counts(call, std::slice::from_ref(&stored)).await.remove(0);
     sqs::settings::describe(&stored, &mut queue);
+    queue.group_limits = groups::limits(call, &stored);
     // Autoscalers act on the counts of one queue, and would take a lower bound for a short backlog.
     queue.approximate.take_if(|_| counts_are_partial());
     queue.jobs.take_if(|_| counts_are_partial());

@@ -4,6 +4,7 @@ mod access;
 mod delivery;
 mod errors;
 mod failures;
+mod groups;
 mod inspect;
 mod jobs;
 mod kinds;

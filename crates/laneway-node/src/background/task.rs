@@ -40,6 +40,7 @@ tasks! {
     Schedules = "schedules",
     Redrives = "redrives",
     QueueExpiry = "queue_expiry",
+    GroupPauses = "group_pauses",
     DeadLetterTasks = "dead_letter_tasks",
     TopicCleanup = "topic_cleanup",
     Tombstones = "tombstones",
@@ -100,6 +101,7 @@ impl Task {
                 | Self::Schedules
                 | Self::Redrives
                 | Self::QueueExpiry
+                | Self::GroupPauses
                 | Self::DeadLetterTasks
                 | Self::TopicCleanup
                 | Self::CatalogExpiry

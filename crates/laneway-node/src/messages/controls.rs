@@ -1,6 +1,8 @@
 //! Job controls: priorities, unique keys, later delivery, and limits on rate and concurrency.
 
 pub(crate) mod dispatch;
+pub(crate) mod exceptions;
+pub(crate) mod groups;
 pub(crate) mod held_back;
 pub(crate) mod held_clock;
 pub(crate) mod request;

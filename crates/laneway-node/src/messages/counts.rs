@@ -213,7 +213,7 @@ impl Leader<'_> {
 }
 
 /// About when a message was sent, unless it is gone. Blocking.
-fn sent_at(store: &PayloadStore, at: Position, age: Option<Age>) -> Option<WallTime> {
+pub(super) fn sent_at(store: &PayloadStore, at: Position, age: Option<Age>) -> Option<WallTime> {
     let pinned = || {
         Some(
             first_in(store, at.lane, at.offset..at.offset.plus(1))

@@ -169,7 +169,9 @@ impl From<AdminError> for Error {
             AdminError::QueueNotFound | AdminError::DestinationNotFound => ErrorCode::QueueNotFound,
             AdminError::QueueExists => ErrorCode::QueueExists,
             AdminError::QueueInUse(_) => ErrorCode::QueueInUse,
-            AdminError::QueuesFull | AdminError::SubscriptionsFull => ErrorCode::LimitReached,
+            AdminError::QueuesFull | AdminError::SubscriptionsFull | AdminError::ExceptionsFull => {
+                ErrorCode::LimitReached
+            }
             AdminError::DeadLetterQueueNotFound => ErrorCode::DeadLetterQueueNotFound,
             AdminError::TypeMismatch => ErrorCode::QueueTypeMismatch,
             AdminError::SelfTarget => ErrorCode::InvalidRedrive,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use laneway_core::internal::controls::{ControlOp, PurgeWaiting};
-use laneway_core::messages::{MessageReply, Operation, Position};
+use laneway_core::messages::{Idempotency, MessageReply, Operation, Position};
 use laneway_raft::FeatureLevel;
 
 use super::idempotency::{hash128, idempotency};
@@ -28,37 +28,64 @@ impl Messages {
             self.check_level_at(FeatureLevel::RELEASE_0_7, "onlyWaiting")
                 .await?;
             let given = idempotency(key, ("purge waiting", queue.id, includes_delayed), &())?;
-            let purge = Purge {
-                owner: self,
-                queue: &queue,
-                key: given.map_or_else(rand::random, |given| given.key),
-                includes_delayed,
-                has_deleted: AtomicBool::new(false),
-            };
-            let mut purged = 0;
-            let mut errors = Vec::new();
-            for result in self.router.on_each_partition(|route| purge.run(route)).await {
-                match result {
-                    Ok(MessageReply::Purged(count)) => purged += count,
-                    Ok(other) => errors.push(Error::of_reply(&other)),
-                    Err(error) => errors.push(error.into()),
-                }
-            }
-            match Error::worst(errors) {
-                None => Ok(purged),
-                Some(error) if purge.has_deleted.load(Ordering::Relaxed) => Err(Error::new(
-                    ErrorCode::OutcomeUnknown,
-                    format!("only some messages were purged: {error}"),
-                )),
-                Some(error) => Err(error),
-            }
+            self.purge_in_steps(&queue, None, includes_delayed, given).await
         })
+    }
+
+    /// Deletes one group's messages that wait only for a consumer, and returns how many.
+    #[doc(hidden)]
+    pub fn purge_group<'a>(
+        &'a self,
+        queue: &'a QueueRef,
+        group: &'a str,
+        key: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let queue = self.queue_of_groups(queue, Some(group)).await?;
+            let given = idempotency(key, ("purge group", queue.id, group), &())?;
+            self.purge_in_steps(&queue, Some(group), false, given).await
+        })
+    }
+
+    async fn purge_in_steps(
+        &self,
+        queue: &Queue,
+        group: Option<&str>,
+        includes_delayed: bool,
+        given: Option<Idempotency>,
+    ) -> Result<u64, Error> {
+        let purge = Purge {
+            owner: self,
+            queue,
+            group,
+            key: given.map_or_else(rand::random, |given| given.key),
+            includes_delayed,
+            has_deleted: AtomicBool::new(false),
+        };
+        let mut purged = 0;
+        let mut errors = Vec::new();
+        for result in self.router.on_each_partition(|route| purge.run(route)).await {
+            match result {
+                Ok(MessageReply::Purged(count)) => purged += count,
+                Ok(other) => errors.push(Error::of_reply(&other)),
+                Err(error) => errors.push(error.into()),
+            }
+        }
+        match Error::worst(errors) {
+            None => Ok(purged),
+            Some(error) if purge.has_deleted.load(Ordering::Relaxed) => Err(Error::new(
+                ErrorCode::OutcomeUnknown,
+                format!("only some messages were purged: {error}"),
+            )),
+            Some(error) => Err(error),
+        }
     }
 }
 
 struct Purge<'a> {
     owner: &'a Messages,
     queue: &'a Queue,
+    group: Option<&'a str>,
     /// Each step's reply is recorded under it, so a purge that restarts after a split still counts them all.
     key: u128,
     includes_delayed: bool,
@@ -70,10 +97,13 @@ impl Purge<'_> {
         let mut purged = 0;
         let mut next = Some(Position::MIN);
         while let Some(from) = next {
-            let step = ControlOp::PurgeWaiting(PurgeWaiting {
+            let step = PurgeWaiting {
                 from,
                 messages_max: STEP_MESSAGES_MAX,
                 includes_delayed: self.includes_delayed,
+            };
+            let step = self.group.map_or(ControlOp::PurgeWaiting(step), |group| {
+                ControlOp::PurgeGroup(step, group.to_owned())
             });
             let apply = Apply::new(
                 self.queue,

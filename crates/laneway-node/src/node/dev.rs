@@ -253,7 +253,7 @@ impl Node {
         let messages = self.message_queues();
         let row = messages.resolve(queue).await.ok()?;
         // A receive would use up a limit, and priorities are an order that applications may rely on.
-        if row.is_fifo() || row.needs_grants() || row.key_limit().is_set() {
+        if row.is_fifo() || row.needs_grants() || row.limits_groups() {
             return None;
         }
         let next = ReceiveRequest {

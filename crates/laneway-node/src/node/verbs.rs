@@ -164,6 +164,8 @@ verbs! {
         73, level 3: messages::controls::scheduled::ChangeMessage => replicas,
         74, level 3: messages::controls::status::CountControls => replicas,
         75, level 3: messages::controls::status::ExplainControls => replicas,
+        76, level 8: messages::controls::groups::RankGroups => replicas,
+        77, level 8: messages::controls::groups::CountGroups => replicas,
         80, level 1: registry::Revision => replicas,
         82, level 4: dead_letters::failures::DescribeFailure => dead_letters,
         83, level 4: dead_letters::failures::Subject => dead_letters,

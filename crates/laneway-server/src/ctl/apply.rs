@@ -11,6 +11,7 @@ mod check_schedule;
 mod definitions;
 mod document;
 mod export;
+mod group_limits;
 mod plan;
 mod secrets;
 

@@ -11,6 +11,7 @@ use laneway_client::wire::inspect::{
     FullNode, LargeHistory, OverviewReport, QueueHistory, RealmSubscription, RetentionWarning, Unsettled,
     WorkflowWarning,
 };
+use laneway_client::wire::queues::PausedGroup;
 
 use super::shown;
 use super::table::Table;
@@ -77,6 +78,7 @@ fn summary(overview: &OverviewReport) -> String {
     }
     totals.extend(overview.retention_warnings.iter().map(retention_warning));
     totals.extend(overview.workflow_warnings.iter().map(workflow_warning));
+    totals.extend(overview.paused_groups.iter().map(paused_group));
     for name in &overview.twins {
         let _ = write!(
             totals,
@@ -117,6 +119,14 @@ fn summary(overview: &OverviewReport) -> String {
         return format!("{totals}\n{verdict}");
     }
     format!("{totals}\n\n{}", attention(overview))
+}
+
+fn paused_group(group: &PausedGroup) -> String {
+    let until = group.paused_until.as_deref().unwrap_or("it is resumed");
+    format!(
+        "\ngroup {:?} of queue {:?} is paused until {until}",
+        group.group_id, group.queue
+    )
 }
 
 fn attention(overview: &OverviewReport) -> String {

@@ -1,6 +1,7 @@
 //! `laneway ctl queues`: one noun for lane queues and message queues.
 
 mod diagnose;
+mod groups;
 mod lane_options;
 mod lanes;
 mod limits;
@@ -18,6 +19,7 @@ use laneway_client::Client;
 use laneway_client::wire::controls::PurgeLanesRequest;
 use laneway_client::wire::queues::QueueType;
 
+use self::groups::GroupCommand;
 pub(super) use self::limits::{Limit, rate_or_off, rate_text};
 use self::lookup::{AnyQueue, Kind, reject_lane_queue};
 pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue, require_lanes};
@@ -81,6 +83,12 @@ pub(super) enum QueueCommand {
     /// List the live workers of a queue of either kind.
     #[command(after_help = "Example:\n  laneway ctl queue workers jobs")]
     Workers(AnyQueue),
+    /// List the groups, or tenants, of a standard queue, those with the most waiting messages first.
+    #[command(after_help = "Example:\n  laneway ctl queue groups jobs")]
+    Groups(groups::ListArgs),
+    /// Pause, resume, limit or purge one group, or tenant, of a standard queue.
+    #[command(subcommand)]
+    Group(GroupCommand),
     /// Delete the messages of a queue of either kind.
     #[command(after_help = "Example:\n  laneway ctl queue purge orders --lane acme")]
     Purge {
@@ -119,6 +127,7 @@ impl QueueCommand {
                 | Self::Get { .. }
                 | Self::Lanes(_)
                 | Self::Workers(_)
+                | Self::Groups(_)
                 | Self::Message(MessageCommand::Peek { .. })
                 | Self::Redrive(RedriveCommand::Get { .. } | RedriveCommand::List { .. })
                 | Self::Subscriptions(SubscriptionCommand::Get(_) | SubscriptionCommand::List { .. })
@@ -132,6 +141,11 @@ impl QueueCommand {
                 return reject_message_queue(client, &args.queue, "lane list, or queue peek").await;
             }
             Self::Send(args) => (args.queue.as_str(), "use laneway ctl push"),
+            Self::Groups(args) => (args.queue.as_str(), "use laneway ctl queue lanes"),
+            Self::Group(command) => (
+                command.queue(),
+                "only a standard queue has these actions for one group",
+            ),
             Self::Message(command) => command.for_lane_queue(),
             Self::Redrive(command) => command.for_lane_queue(),
             Self::Subscriptions(command) => (command.queue(), "only message queues have webhooks"),
@@ -161,6 +175,7 @@ impl QueueCommand {
                     which.name
                 ))
             }
+            Self::Group(command) => command.question(client).await?,
             Self::Message(MessageCommand::Cancel(_)) => Some("Delete this message?".to_owned()),
             Self::Subscriptions(SubscriptionCommand::Delete(_)) => {
                 Some("Delete this subscription?".to_owned())
@@ -175,6 +190,8 @@ impl QueueCommand {
             Self::List { all_projects: true } => lookup::list_projects(client, json).await,
             Self::Get { which, page } => get(client, which, page, json).await,
             Self::Workers(which) => workers::list(client, which, json).await,
+            Self::Groups(args) => args.run(client, json).await,
+            Self::Group(command) => command.run(client, json).await,
             Self::Delete(which) => match which.message_queue(client).await? {
                 Some(queue) => {
                     client.message_queue(&queue.id).delete().await?;

@@ -18,6 +18,7 @@ mod compatibility;
 mod controls;
 mod ctl;
 mod ctl_apply;
+mod ctl_groups;
 mod ctl_input;
 mod ctl_jobs;
 mod ctl_kinds;

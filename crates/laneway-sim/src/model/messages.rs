@@ -204,9 +204,9 @@ impl MessageModel {
             self.resume_all(&queue);
         }
         let old = self.queues.get(&queue.queue_id()).unwrap_or(&queue);
-        if old.key_limit().rate != queue.key_limit().rate {
-            self.buckets.retain(|key, _| key.0 != queue.queue_id());
-        }
+        self.buckets.retain(|(id, _, key), _| {
+            *id != queue.queue_id() || jobs::limit_of(old, key).rate == jobs::limit_of(&queue, key).rate
+        });
         for message in &mut self.messages {
             if message.queue == queue.queue_id()
                 && old.settings.dead_letter != queue.settings.dead_letter

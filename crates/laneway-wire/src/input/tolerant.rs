@@ -5,6 +5,7 @@
 //! at every depth.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer};
 
@@ -35,6 +36,17 @@ pub(crate) fn optional<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 ) -> Result<Option<T>, D::Error> {
     let object: Option<Object<T>> = flattened(deserializer)?;
     Ok(object.map(|Object(value)| value))
+}
+
+/// For a map of a response.
+pub(crate) fn values<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, T>, D::Error> {
+    let objects: BTreeMap<String, Object<T>> = flattened(deserializer)?;
+    Ok(objects
+        .into_iter()
+        .map(|(key, Object(value))| (key, value))
+        .collect())
 }
 
 /// For a flattened field of a response. Serde itself skips the unknown keys of its top level.

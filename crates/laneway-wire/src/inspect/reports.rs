@@ -126,6 +126,9 @@ pub struct OverviewReport {
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retry_only_queues: Vec<QueueReport>,
+    /// Up to 100 paused groups of standard queues. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused_groups: Vec<crate::queues::PausedGroup>,
     /// The lane queues that need a retention, largest first. Needs the monitor permission. Absent if there
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

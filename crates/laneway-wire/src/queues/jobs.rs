@@ -165,6 +165,9 @@ pub struct PeekedJob {
     /// Absent if it is in flight, or waits only for a consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
+    /// Whether `paused` means the pause of its group, and not of the queue. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub group_paused: bool,
     /// Whether it waits for its step of a workflow. It then has no due time. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_step: bool,
@@ -179,6 +182,7 @@ impl From<PeekedMessage> for PeekedJob {
             deliver_at: None,
             expires_at: None,
             waiting_for: None,
+            group_paused: false,
             waits_for_step: false,
         }
     }

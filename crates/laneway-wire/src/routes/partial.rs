@@ -54,6 +54,7 @@ const PATHS: &[&str] = &[
     "/v1/overview/workers",
     "/v1/queues",
     "/v1/queues/{id}",
+    "/v1/queues/{id}/groups",
     "/v1/queues/{id}/messages",
     "/v1/queues/{id}/messages/{message}",
     "/v1/queues/{id}/redrives",

@@ -5,16 +5,17 @@ use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::lookup::FoundMessage;
 use crate::queues::{
-    DeadLetterRequest, Deliveries, DetailedNackRequest, JobAckRequest, JobBatch, JobBatchResponse,
-    JobReceiveRequest, PeekedJobPage, ProgressRequest, PurgeResponse, QueueInfo, QueueInfoPage,
-    QueueSettings, ReceiptsRequest, RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled,
-    SettleResponse, SleepRequest, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch,
-    SubscriptionSpec,
+    DeadLetterRequest, Deliveries, DetailedNackRequest, GroupLimitRequest, GroupPauseRequest, GroupRequest,
+    GroupSettings, JobAckRequest, JobBatch, JobBatchResponse, JobReceiveRequest, PeekedJobPage,
+    ProgressRequest, PurgeResponse, QueueGroupPage, QueueInfo, QueueInfoPage, QueueSettings, ReceiptsRequest,
+    RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled, SettleResponse, SleepRequest,
+    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
 pub(super) const CURSOR: Parameter = ("cursor", Text, "nextCursor of the previous page.");
 const STATE: Parameter = ("state", Text, "Filter by state: visible, inFlight or delayed.");
+const GROUP: Parameter = ("groupId", Text, "Only this group, even if it has no messages.");
 const PURGE: &[Parameter] = &[
     (
         "onlyWaiting",
@@ -44,6 +45,17 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Delete a queue and its messages");
     post "/v1/queues/{id}/purge" => queues::queue::purge, Purge, "message_queues",
         doc("Delete all messages of a queue, or those that wait").query(PURGE).json::<PurgeResponse>();
+
+    get "/v1/queues/{id}/groups" => queues::groups::list, QueuesList, "message_queues",
+        doc("List the groups of a standard queue, the largest first").query(&[LIMIT, CURSOR, GROUP]).json::<QueueGroupPage>();
+    post "/v1/queues/{id}/groups/pause" => queues::groups::pause, QueuesUpdate, "message_queues",
+        doc("Stop the deliveries of one group").body::<GroupPauseRequest>().json::<GroupSettings>();
+    post "/v1/queues/{id}/groups/resume" => queues::groups::resume, QueuesUpdate, "message_queues",
+        doc("End the pause of one group").body::<GroupRequest>().json::<GroupSettings>();
+    post "/v1/queues/{id}/groups/limit" => queues::groups::limit, QueuesUpdate, "message_queues",
+        doc("Set or remove the own limit of one group").body::<GroupLimitRequest>().json::<GroupSettings>();
+    post "/v1/queues/{id}/groups/purge" => queues::groups::purge, Purge, "message_queues",
+        doc("Delete the waiting messages of one group").body::<GroupRequest>().json::<PurgeResponse>();
 
     post "/v1/queues/{id}/messages" => queues::message::send, Send, "send",
         doc("Send messages").body::<JobBatch>().created::<JobBatchResponse>();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{AdminResult, MessageCatalog};
 use crate::catalog::{CatalogMachine, CatalogRowKey, CatalogTombstoneRow, Changed};
 use crate::ids::CatalogVersion;
+use crate::messages::exceptions::{EXCEPTIONS_MAX, is_exception};
 use crate::messages::metadata::Flag;
 use crate::messages::{
     AdminError, AdminKey, AdminReply, DeadLetterPolicy, DedupScope, METADATA_BYTES_MAX, NewQueue, Queue,
@@ -75,6 +76,7 @@ impl CatalogMachine {
     }
 
     pub(super) fn update_message_queue(&mut self, mut queue: Queue, patch: &QueuePatch) -> AdminResult {
+        queue.settings.remove_ended_pauses(self.stamps().wall);
         queue.settings = self.messages().patched(&queue, &queue.settings, patch)?;
         queue.updated = self.stamps().wall;
         Ok(AdminReply::Queue {
@@ -163,11 +165,15 @@ impl MessageCatalog {
         if settings
             .metadata
             .iter()
+            .filter(|(key, _)| !is_exception(key))
             .map(|(key, value)| key.len() + value.len())
             .sum::<usize>()
             > METADATA_BYTES_MAX
         {
             return Err(AdminError::MetadataTooLarge);
+        }
+        if settings.exception_count() > EXCEPTIONS_MAX {
+            return Err(AdminError::ExceptionsFull);
         }
         let has_queue_scope = settings.dedup_scope == DedupScope::Queue;
         if !queue.is_fifo() && (has_queue_scope || settings.content_based_dedup) {

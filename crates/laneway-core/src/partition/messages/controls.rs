@@ -5,6 +5,7 @@
 //! key, and then exactly one `follows`.
 
 mod expiry;
+pub(super) mod groups;
 pub(super) mod index;
 pub(super) mod keys;
 pub(super) mod query;
@@ -81,7 +82,8 @@ impl Engine<'_> {
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_jobs(queue, &sleeps)),
             ControlOp::Wake(id, signal) => return Ok(self.signal_job(queue, id, signal)),
-            ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step)),
+            ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
+            ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),
             ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, settle, which)),
             ControlOp::RestoreJobs(jobs) => jobs.iter().for_each(|job| self.restore_job(queue, job)),
             ControlOp::Fence(token) => {

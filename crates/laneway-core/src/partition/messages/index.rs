@@ -68,7 +68,7 @@ pub(super) struct QueueIndex {
     pub(super) by_source: BTreeMap<QueueId, MessageCounts>,
     pub(super) stuck: StuckIndex,
     pub(super) controls: ControlIndex,
-    /// Present while the queue has per-key limits.
+    /// Present while the queue has per-key limits, or a paused group.
     pub(super) keys: Option<Box<KeyIndex>>,
 }
 

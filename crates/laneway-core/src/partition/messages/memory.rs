@@ -283,9 +283,7 @@ impl MessageCommand {
             | Self::RaiseRecordLimits
             | Self::DeleteRecords(_)
             | Self::PackJobs(_)
-            | Self::PackDormant(_) => {
-                return Growth::None;
-            }
+            | Self::PackDormant(_) => return Growth::None,
             Self::Workflow(command) => return workflow_growth(command),
             Self::Queue { operation, .. } => operation,
         };
@@ -341,6 +339,7 @@ impl MessageCommand {
                 | ControlOp::Supersede
                 | ControlOp::Sleep(_)
                 | ControlOp::PurgeWaiting(_)
+                | ControlOp::PurgeGroup(..)
                 | ControlOp::Report(..)
                 | ControlOp::SettleExpired(_)
                 | ControlOp::Retention(_)

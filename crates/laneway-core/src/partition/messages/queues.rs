@@ -42,8 +42,8 @@ impl Engine<'_> {
                 imports: BTreeMap::new(),
             });
         }
-        if old.key_limit() != queue.key_limit() {
-            self.switch_key_limit(old.key_limit(), &queue);
+        if old.key_limit() != queue.key_limit() || old.exception_entries().ne(queue.exception_entries()) {
+            self.switch_key_limits(&queue);
         }
         if old.parks() != queue.parks() {
             self.switch_parking(&queue);
@@ -82,10 +82,19 @@ impl Engine<'_> {
         purged
     }
 
-    pub(super) fn purge_waiting(&mut self, queue: QueueId, step: PurgeWaiting) -> MessageReply {
+    pub(super) fn purge_waiting(
+        &mut self,
+        queue: QueueId,
+        step: PurgeWaiting,
+        group: Option<&str>,
+    ) -> MessageReply {
         let mut positions = Vec::new();
         let mut next = None;
-        for (seen, message) in self.tables.queue_messages_from(queue, step.from).enumerate() {
+        for (seen, message) in self
+            .tables
+            .group_messages_from(queue, group, step.from)
+            .enumerate()
+        {
             if seen == usize::from(step.messages_max) {
                 next = Some(message.position);
                 break;

@@ -26,7 +26,7 @@ impl Engine<'_> {
         let now = self.now.lease;
         let mut results = Vec::with_capacity(settle.receipts.len());
         // Extending a delivery that has ended would put its message in flight past the limits.
-        let is_limited = settle.lenient && (queue.limit().is_set() || queue.key_limit().is_set());
+        let is_limited = settle.lenient && (queue.limit().is_set() || queue.limits_groups());
         let is_lenient = |action: &SettleAction| {
             settle.lenient && !(is_limited && matches!(action, SettleAction::Visibility { seconds: 1.. }))
         };

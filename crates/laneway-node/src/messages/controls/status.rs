@@ -44,6 +44,8 @@ pub enum Wait {
     MaxInFlight,
     KeyRate,
     KeyMaxInFlight,
+    /// Its group is paused. The API calls that `paused` too, because released clients know no other word.
+    GroupPaused,
 }
 
 impl Wait {
@@ -52,7 +54,7 @@ impl Wait {
         match self {
             Self::Time => "time",
             Self::Retry => "retry",
-            Self::Paused => "paused",
+            Self::Paused | Self::GroupPaused => "paused",
             Self::Group => "group",
             Self::UniqueKey => "uniqueKey",
             Self::Priority => "priority",
@@ -182,6 +184,9 @@ impl ControlView {
                 )
             }
             (None, DeliveryState::Visible) if row.settings.paused => (None, Some(Wait::Paused)),
+            (None, DeliveryState::Visible) if tables.is_held_by_pause(queue, at.lane) => {
+                (None, Some(Wait::GroupPaused))
+            }
             (None, DeliveryState::Visible) if row.is_fifo() && head()?.state() != DeliveryState::Visible => {
                 (None, Some(Wait::Group))
             }
@@ -281,7 +286,11 @@ impl Messages {
         self.catalog(|catalog| {
             seen.retain(|(id, _), _| catalog.queue(*id).is_some());
             for queue in catalog.queues() {
-                let (all, key) = (queue.limit(), queue.key_limit());
+                let (all, mut key) = (queue.limit(), queue.key_limit());
+                for (_, own) in queue.group_limits() {
+                    key.rate = key.rate.or(own.rate);
+                    key.in_flight_max = key.in_flight_max.or(own.in_flight_max);
+                }
                 let limits = [
                     all.rate.map(|_| Wait::Rate),
                     all.in_flight_max.map(|_| Wait::MaxInFlight),

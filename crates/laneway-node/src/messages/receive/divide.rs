@@ -145,7 +145,7 @@ impl Receiver<'_> {
             && self.queue.needs_grants()
             && !self.queue.is_fifo()
             && !self.queue.limit().is_set()
-            && !self.queue.key_limit().is_set()
+            && !self.queue.limits_groups()
     }
 
     /// Leases several grants at once, so that an urgent message does not wait for the rest of its batch.

@@ -116,7 +116,7 @@ impl Receiver<'_> {
     /// Whether an empty receive is worth repeating after its acks. At a remote leader it can overtake those
     /// that free its FIFO group or make room under a limit.
     pub(super) async fn may_have_overtaken(&self, acked: Option<Slot>) -> bool {
-        if self.queue.limit().is_set() || self.queue.key_limit().is_set() {
+        if self.queue.limit().is_set() || self.queue.limits_groups() {
             return true;
         }
         let Some(slot) = acked.filter(|_| self.queue.is_fifo()) else {

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::definitions::{CONTROLS, Definitions, Fields, Key, Kind, fields_of, take};
+use super::group_limits;
 use super::plan::{Action, Change};
 use super::secrets::HIDDEN;
 use crate::ctl::terminal::note;
@@ -107,7 +108,7 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
     Ok(live)
 }
 
-/// A list of queues lacks their tags and SQS attributes, so a queue is read again if those matter.
+/// A list of queues lacks their tags, SQS attributes and group limits, so a queue is read again if those matter.
 async fn queue_fields(
     client: &Client,
     definitions: Option<&Definitions>,
@@ -117,7 +118,9 @@ async fn queue_fields(
     let needs_all = definitions.is_none_or(|file| {
         let given = file.resources.get(&Key::top_level(Kind::Queue, name));
         given.is_some_and(|given| {
-            given.fields.contains_key("tags") || given.fields.contains_key("sqsAttributes")
+            ["tags", "sqsAttributes", group_limits::FIELD]
+                .iter()
+                .any(|name| given.fields.contains_key(*name))
         })
     });
     if !needs_all {
@@ -262,9 +265,8 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
         *target = by_name(target);
     }
     match (kind, change.action) {
-        (Kind::Queue, Action::Create) => drop(client.declare_message_queue(&request(fields)?).await?),
         (Kind::Queue, Action::Delete) => client.message_queue(id).delete().await?,
-        (Kind::Queue, _) => drop(client.message_queue(id).configure(&request(fields)?).await?),
+        (Kind::Queue, _) => write_queue(client, change, fields).await?,
         (Kind::LaneQueue, Action::Delete) => drop(client.delete_queue(name).await?),
         (Kind::LaneQueue, _) => {
             let (controls, options) = (take(&mut fields, &CONTROLS), Value::Object(fields));
@@ -319,6 +321,17 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
         }
     }
     Ok(())
+}
+
+async fn write_queue(client: &Client, change: &Change, mut fields: Fields) -> Result<()> {
+    let limits = fields.remove(group_limits::FIELD);
+    let mut id = change.id.clone();
+    if change.action == Action::Create {
+        id = client.declare_message_queue(&request(fields)?).await?.id;
+    } else if !fields.is_empty() {
+        client.message_queue(&id).configure(&request(fields)?).await?;
+    }
+    group_limits::write(&client.message_queue(&id), limits).await
 }
 
 /// Keeps a name that looks like an id from being taken for one.

@@ -206,6 +206,7 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
             "redrive is required for deadLetterOnExpiry and onExhausted park"
         }
         Kind::Queue if turns("fairGroups", true.into()) && fifo => "fairGroups is for standard queues",
+        Kind::Queue if has("groupLimits") && fifo => "groupLimits is for standard queues",
         Kind::Queue if turns("deadLetterOnRetention", true.into()) && !has("redrive") => {
             "redrive is required for deadLetterOnRetention"
         }

@@ -56,6 +56,7 @@ pub(super) fn in_context(
         (false, true)
             if field(queue, "limits.perKey").is_null()
                 && *field(queue, "fairGroups") != true
+                && field(queue, "groupLimits").is_null()
                 && (is_new("queue") || is_new("message.groupId")) =>
         {
             "message.groupId applies only to fifo queues, and to standard queues with limits.perKey or fairGroups"

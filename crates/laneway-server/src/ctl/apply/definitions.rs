@@ -15,9 +15,9 @@ use laneway_webhook::internal::redact_url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::check;
 use super::document::Document;
 use super::secrets::Secrets;
+use super::{check, group_limits};
 use crate::config::in_plain_words;
 
 /// A lane queue's fields that the API keeps apart from its options.
@@ -314,12 +314,16 @@ fn normalize(kind: Kind, mut given: Fields) -> Result<(Fields, Secrets), String>
     let mut fields = take(
         &mut given,
         match kind {
+            Kind::Queue => &[group_limits::FIELD],
             Kind::Webhook => &["secret", "headers", "paused"],
             Kind::LaneQueue | Kind::GroupRate | Kind::Schedule => &["name"],
             _ => &[],
         },
     );
     let secrets = Secrets::take(&mut fields)?;
+    if let Some(limits) = fields.get_mut(group_limits::FIELD) {
+        group_limits::normalize(limits)?;
+    }
     if kind == Kind::LaneQueue {
         let controls = take(&mut given, &CONTROLS);
         fields.extend(through::<LaneControlsPatch>(
@@ -364,7 +368,7 @@ pub(super) fn take(fields: &mut Fields, names: &[&str]) -> Fields {
         .collect()
 }
 
-fn through<'a, T: Deserialize<'a> + Serialize>(json: &'a str) -> Result<Fields, String> {
+pub(super) fn through<'a, T: Deserialize<'a> + Serialize>(json: &'a str) -> Result<Fields, String> {
     let parsed = serde_path_to_error::deserialize(&mut serde_json::Deserializer::from_str(json));
     let request: Object<T> = parsed.map_err(|error| {
         let (path, message) = (error.path().to_string(), error.inner().to_string());

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::broker::Live;
 use super::check::{self, Outcome};
 use super::definitions::{Definitions, Fields, Key, Kind, field};
+use super::group_limits;
 
 /// The broker can leave these out when they are empty.
 const MAPS: [&str; 3] = ["tags", "sqsAttributes", "snsAttributes"];
@@ -136,6 +137,9 @@ fn merge(kind: Kind, mut given: Fields, current: Option<&Fields>, live: &Live) -
             }
         }
     }
+    if let Some(limits) = given.get_mut(group_limits::FIELD) {
+        group_limits::merge(limits, field(&fields, group_limits::FIELD));
+    }
     // Only a new subscription can wait for a confirmation, and only its endpoint can give that.
     if current.is_some() || given.get("pending") == Some(&Value::Bool(false)) {
         given.remove("pending");
@@ -157,6 +161,11 @@ fn compare(key: &Key, live: &Live, wanted: &Fields, rotates: bool) -> Option<Cha
             || (matches!(&**name, "deadLetterOnRetention" | "fairGroups") && to == false);
         let is_same = from == to || (from.is_null() && is_omitted);
         if !is_same && !key.kind.identity().contains(&&**name) {
+            let [from, to] = if name == group_limits::FIELD {
+                group_limits::changed(&from, &to)
+            } else {
+                [from, to]
+            };
             fields.insert(name.clone(), Difference { from, to });
         }
     }

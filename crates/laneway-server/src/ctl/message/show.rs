@@ -59,6 +59,7 @@ fn describe(found: &FoundMessage) -> String {
 
 fn add_progress(text: &mut String, progress: &MessageProgress) {
     let waits_for = match progress.waiting_for {
+        _ if progress.group_paused => Some("the end of its group's pause"),
         Some(WaitingFor::Group) => Some("earlier messages of its lane"),
         Some(reason) => Some(reason.as_str()),
         None => (progress.state == "waiting").then_some("a worker"),

@@ -74,7 +74,7 @@ pub(crate) fn rate_or_off(text: &str) -> Result<Limit<Rate>, String> {
     Ok(Some(Rate::new(count, per).with_burst(burst)))
 }
 
-fn count_or_off(text: &str) -> Result<Limit<u32>, &'static str> {
+pub(super) fn count_or_off(text: &str) -> Result<Limit<u32>, &'static str> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(None);
     }

@@ -248,7 +248,10 @@ fn peeked(page: &PeekedJobPage) -> String {
     ]);
     for job in &page.messages {
         let message = &job.message;
-        let waiting_for = job.waiting_for.map_or("", |cause| cause.as_str());
+        let waiting_for = match job.waiting_for {
+            _ if job.group_paused => "group paused",
+            cause => cause.map_or("", |cause| cause.as_str()),
+        };
         let reason = dead_letter_reason(&message.attributes);
         table.row([
             message.message_id.clone(),

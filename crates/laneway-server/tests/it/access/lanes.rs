@@ -180,7 +180,7 @@ async fn routes_that_span_queues_deny_a_key_with_patterns() {
             continue;
         }
         // The records of jobs and workflows name their queues, so `laneway-http` tests these routes.
-        if line.contains(" /v1/jobs") || line.contains(" /v1/workflows") {
+        if line.contains(" /v1/job") || line.contains(" /v1/workflows") {
             continue;
         }
         // A lookup searches only the queues that the key may read, which `laneway-http` tests.

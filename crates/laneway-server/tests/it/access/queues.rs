@@ -30,6 +30,7 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
             _ if line.starts_with("PATCH") && line.contains("/messages/") => r#"{"delay":1}"#,
             _ if line.starts_with("PATCH") => r#"{"paused":true}"#,
             _ if !line.starts_with("POST") => "",
+            _ if line.contains("/groups/") => r#"{"groupId":"g"}"#,
             "messages" => MESSAGE,
             "start" | "ack" | "release" => r#"{"receipts":["r"]}"#,
             "nack" | "dead-letter" => r#"{"receipts":[{"receipt":"r"}]}"#,

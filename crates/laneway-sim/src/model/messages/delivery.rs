@@ -295,7 +295,7 @@ impl MessageModel {
         let (own, message) = (self.own_retry(receipt.position), &mut self.messages[at]);
         // Only a receive may put a message in flight where limits apply.
         let exceeds_limits = matches!(action, SettleAction::Visibility { seconds: 1.. })
-            && (queue.limit().is_set() || queue.key_limit().is_set());
+            && (queue.limit().is_set() || queue.limits_groups());
         match message.state {
             Held => return Err(ReceiptError::Gone),
             _ if message.nonce != Some(receipt.nonce) => return Err(ReceiptError::Superseded),

@@ -2,8 +2,8 @@
 
 use laneway_core::ids::{MessageId, Offset, QueueId};
 use laneway_core::internal::controls::{
-    ControlItem, ControlOp, ControlState, Flag, Grant, MovedKey, OnDuplicate, PurgeWaiting, REASON_EXPIRED,
-    Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
+    ControlItem, ControlOp, ControlState, Flag, Grant, Limit, MovedKey, OnDuplicate, PurgeWaiting,
+    REASON_EXPIRED, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
 };
 use laneway_core::internal::jobs::{JobEnd, Keep};
 use laneway_core::internal::workflows::{NewJob, WorkflowId};
@@ -141,7 +141,8 @@ impl MessageModel {
             }
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_all(queue, &sleeps)),
             ControlOp::Wake(job, signal) => return Ok(self.wake(queue, job, signal)),
-            ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step)),
+            ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
+            ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),
             ControlOp::Expire => self.expire_due(queue),
             ControlOp::Supersede => self.cancel_superseded(queue),
             ControlOp::Retention(prefixes) => self.apply_retention(queue, &prefixes),
@@ -159,10 +160,11 @@ impl MessageModel {
         }
     }
 
-    fn purge_waiting(&mut self, queue: &Queue, step: PurgeWaiting) -> MessageReply {
+    fn purge_waiting(&mut self, queue: &Queue, step: PurgeWaiting, group: Option<&str>) -> MessageReply {
         let now = self.now.wall;
         let mut positions: Vec<_> = self
             .of(queue)
+            .filter(|it| group.is_none_or(|group| it.group.priority_and_key().1 == group))
             .map(|it| it.position)
             .filter(|at| *at >= step.from)
             .collect();
@@ -427,10 +429,14 @@ impl MessageModel {
 
     /// How many more messages the limits of this group's key allow now.
     pub(super) fn key_room(&self, queue: &Queue, group: &LaneName) -> u64 {
-        let (limit, key) = (queue.key_limit(), group.priority_and_key().1);
+        let key = group.priority_and_key().1;
         if key.is_empty() {
             return u64::MAX;
         }
+        if queue.group_pause(key).is_some() {
+            return 0;
+        }
+        let limit = limit_of(queue, key);
         let in_flight = self.of(queue).filter(|it| {
             matches!(it.state, InFlight(_))
                 && (it.group.slot, it.group.priority_and_key().1) == (group.slot, key)
@@ -455,7 +461,7 @@ impl MessageModel {
     }
 
     pub(super) fn take_tokens(&mut self, queue: &Queue, group: &LaneName, tokens: usize) {
-        if let Some(rate) = queue.key_limit().rate {
+        if let Some(rate) = limit_of(queue, group.priority_and_key().1).rate {
             let tokens = u32::try_from(tokens).expect("at most one batch");
             let full_at = LeaseTime(self.now.lease.0 + rate.spend(self.key_debt_us(queue, group), tokens));
             let key = (
@@ -466,4 +472,9 @@ impl MessageModel {
             self.buckets.insert(key, full_at);
         }
     }
+}
+
+/// A group's own limit replaces the one that all keys have.
+pub(super) fn limit_of(queue: &Queue, key: &str) -> Limit {
+    queue.group_limit(key).unwrap_or_else(|| queue.key_limit())
 }

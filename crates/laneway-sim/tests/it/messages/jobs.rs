@@ -136,6 +136,13 @@ impl Generator {
             in_flight_max: self.pick(&[None, None, Some(1), Some(3)]),
         };
         patch.set_limits(limit(), Some(limit()));
+        let own_limits = [limit(), limit()];
+        for limit in own_limits {
+            patch.set_group_limit(&self.tenant(), limit);
+        }
+        if self.rng.random() {
+            patch.set_group_pause(&self.tenant(), Some(UNTIL_RESUMED));
+        }
         patch.set_flag(Flag::DeadLetterOnExpiry, self.rng.random());
         patch.set_flag(Flag::DeadLetterOnRetention, self.rng.random());
         patch.set_flag(Flag::Priorities, self.rng.random());
@@ -201,6 +208,12 @@ impl Generator {
             },
             jobs,
         )
+    }
+
+    /// One of the keys that [`Self::group`] draws.
+    pub(super) fn tenant(&mut self) -> String {
+        let slot = self.pick(&self.slots.clone());
+        (slot.0 + self.pick(&[0, 2])).to_string()
     }
 
     fn group(&mut self, queue: &Queue, slot: Slot) -> String {

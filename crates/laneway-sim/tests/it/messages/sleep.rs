@@ -41,11 +41,16 @@ impl Generator {
             }
             35..37 => {
                 let any = self.any_message(queue)?.position;
-                ControlOp::PurgeWaiting(PurgeWaiting {
+                let step = PurgeWaiting {
                     from: self.pick(&[Position::MIN, any]),
                     messages_max: self.pick(&[2, 5, 100]),
                     includes_delayed: self.rng.random(),
-                })
+                };
+                if self.rng.random_ratio(1, 3) {
+                    ControlOp::PurgeGroup(step, self.tenant())
+                } else {
+                    ControlOp::PurgeWaiting(step)
+                }
             }
             _ => return None,
         };

@@ -4,7 +4,9 @@ use serde_json::Map;
 use super::*;
 use crate::group_rates::{GroupRate, WithRate};
 use crate::openapi::{openapi, strict_document};
-use crate::queues::{Queue, QueueDetails, QueueInfo, QueueRequest, QueueSettings, QueueSpec, Rate};
+use crate::queues::{
+    GroupSettings, Queue, QueueDetails, QueueGroup, QueueInfo, QueueRequest, QueueSettings, QueueSpec, Rate,
+};
 use crate::schedules::{Schedule, ScheduleSpec};
 use crate::topics::{TopicSubscription, TopicSubscriptionRequest};
 use crate::{GroupOnQueue, GroupRow, Object, controls::LaneReport, inspect::GroupReport};
@@ -22,10 +24,12 @@ const READERS: &[(&str, Read)] = &[
     ("GroupOnQueue", read::<WithRate<GroupOnQueue<'static>>>),
     ("GroupRate", read::<GroupRate>),
     ("GroupRow", read::<WithRate<GroupRow<'static>>>),
+    ("GroupSettings", read::<GroupSettings>),
     ("LaneReport", read::<WithRate<LaneReport>>),
     ("Queue", read::<QueueInfo>),
     ("Queue", read::<QueueDetails>),
     ("Queue", read::<Queue>),
+    ("QueueGroup", read::<QueueGroup>),
     ("Schedule", read::<Schedule>),
     ("TopicSubscription", read::<TopicSubscription>),
 ];

@@ -1,6 +1,6 @@
 //! Limits per key. A key's messages are in one slot, so its partition enforces them alone.
 //!
-//! The lanes of a key that is at a limit leave the ready order, so they cost the other keys nothing.
+//! The lanes of a key that is paused or at a limit leave the ready order, so they cost the other keys nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,14 @@ use crate::partition::messages::index::{PageSummary, rekey, set_member};
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::LeaseTime;
 
-/// The keys of a queue that has per-key limits.
+/// The keys of a queue that has per-key limits, or a paused group.
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::partition::messages) struct KeyIndex {
     limit: Limit,
+    /// The limits that replace `limit`, by the hash of the key.
+    own_limits: BTreeMap<u64, Limit>,
+    /// The hashes of the paused keys.
+    paused: BTreeSet<u64>,
     /// A key has a lane for each priority and source.
     lanes: BTreeSet<(SlotKey, LaneId)>,
     in_flight: BTreeMap<SlotKey, u64>,
@@ -26,6 +30,8 @@ pub(in crate::partition::messages) struct KeyIndex {
     pub(super) held_by_rate: BTreeSet<LaneId>,
     /// Lanes that would be ready but for the messages in flight.
     pub(super) held_by_in_flight: BTreeSet<LaneId>,
+    /// Lanes that would be ready but for their key's pause.
+    pub(super) held_by_pause: BTreeSet<LaneId>,
 }
 
 /// `None` for messages without a key, which no per-key limit binds.
@@ -40,10 +46,15 @@ fn key_of(lane: &MessageLane) -> Option<SlotKey> {
 
 impl KeyIndex {
     pub(in crate::partition::messages) fn of(queue: &Queue) -> Option<Box<Self>> {
-        let limit = queue.key_limit();
-        limit.is_set().then(|| {
+        let hash = |key: &str| xxh3_64(key.as_bytes());
+        queue.limits_groups().then(|| {
             Box::new(Self {
-                limit,
+                limit: queue.key_limit(),
+                own_limits: queue
+                    .group_limits()
+                    .map(|(key, limit)| (hash(key), limit))
+                    .collect(),
+                paused: queue.group_pauses().map(|(key, _)| hash(key)).collect(),
                 ..Self::default()
             })
         })
@@ -65,12 +76,17 @@ impl KeyIndex {
     }
 
     pub(in crate::partition::messages) fn held_lanes(&self) -> impl Iterator<Item = LaneId> {
-        self.held_by_rate.union(&self.held_by_in_flight).copied()
+        let limited = self.held_by_rate.union(&self.held_by_in_flight);
+        limited.chain(&self.held_by_pause).copied()
+    }
+
+    fn limit_of(&self, key: SlotKey) -> Limit {
+        self.own_limits.get(&key.hash).copied().unwrap_or(self.limit)
     }
 
     fn room(&self, key: SlotKey) -> u64 {
         let in_flight = self.in_flight.get(&key).copied().unwrap_or(0);
-        (self.limit.in_flight_max).map_or(u64::MAX, |max| u64::from(max).saturating_sub(in_flight))
+        (self.limit_of(key).in_flight_max).map_or(u64::MAX, |max| u64::from(max).saturating_sub(in_flight))
     }
 
     fn lanes_of(&self, key: SlotKey) -> Vec<LaneId> {
@@ -96,16 +112,19 @@ impl MessageTables {
         let Some((index, key)) = self.limited_key(id) else {
             return has_message;
         };
+        let is_paused = index.paused.contains(&key.hash);
+        let is_wanted = has_message && !is_paused;
         let is_full = index.room(key) == 0;
         let is_blocked = self
             .key_rates
             .get(&key)
             .is_some_and(|row| row.blocked_until.is_some());
         if let Some(index) = &mut self.index.queue_mut(key.queue).keys {
-            set_member(&mut index.held_by_in_flight, id, has_message && is_full);
-            set_member(&mut index.held_by_rate, id, has_message && is_blocked);
+            set_member(&mut index.held_by_pause, id, has_message && is_paused);
+            set_member(&mut index.held_by_in_flight, id, is_wanted && is_full);
+            set_member(&mut index.held_by_rate, id, is_wanted && is_blocked);
         }
-        has_message && !is_full && !is_blocked
+        is_wanted && !is_full && !is_blocked
     }
 
     /// How many messages the key of a ready lane allows now.
@@ -114,7 +133,7 @@ impl MessageTables {
             return usize::MAX;
         };
         let tokens = index
-            .limit
+            .limit_of(key)
             .rate
             .map(|rate| rate.available(self.key_debt_us(key, now)));
         let room = index.room(key).min(tokens.map_or(u64::MAX, u64::from));
@@ -138,7 +157,7 @@ impl Engine<'_> {
         let Some((index, key)) = self.tables.limited_key(id) else {
             return;
         };
-        let Some(rate) = index.limit.rate.filter(|_| messages > 0) else {
+        let Some(rate) = index.limit_of(key).rate.filter(|_| messages > 0) else {
             return;
         };
         let now = self.now.lease;
@@ -204,8 +223,9 @@ impl Engine<'_> {
         }
     }
 
-    /// Applies changed per-key limits to the messages that the queue has.
-    pub(in crate::partition::messages) fn switch_key_limit(&mut self, old: Limit, queue: &Queue) {
+    /// Applies changed per-key limits and pauses to the messages that the queue has. Only a key whose rate has
+    /// changed gets a full bucket.
+    pub(in crate::partition::messages) fn switch_key_limits(&mut self, queue: &Queue) {
         let id = queue.queue_id();
         let lanes = self.tables.index.queues[&id].lanes.clone();
         let mut keys = KeyIndex::of(queue);
@@ -222,9 +242,16 @@ impl Engine<'_> {
                 }
             }
         }
+        let old = self.tables.index.queues[&id].keys.as_deref();
+        let rate = |index: Option<&KeyIndex>, key| index?.limit_of(key).rate;
+        let buckets = self.tables.key_rates.range(keys_of(id, 0..=u64::MAX));
+        let changed: Vec<_> = buckets
+            .map(|(key, _)| *key)
+            .filter(|key| rate(old, *key) != rate(keys.as_deref(), *key))
+            .collect();
         self.tables.index.queue_mut(id).keys = keys;
-        if old.rate != queue.key_limit().rate {
-            self.clear_key_rates(id);
+        for key in changed {
+            self.set_key_rate(key, None);
         }
         lanes.into_iter().for_each(|lane| self.update_ready(lane));
     }

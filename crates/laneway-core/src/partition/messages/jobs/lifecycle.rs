@@ -19,7 +19,7 @@ impl JobEnd {
             Operation::Settle(_) | Operation::Control(ControlOp::Report(..) | ControlOp::GiveBack(..)) => {
                 Self::Succeeded
             }
-            Operation::Control(ControlOp::PurgeWaiting(_)) => Self::Purged,
+            Operation::Control(ControlOp::PurgeWaiting(_) | ControlOp::PurgeGroup(..)) => Self::Purged,
             Operation::Receive(_)
             | Operation::Expire(_)
             | Operation::Control(

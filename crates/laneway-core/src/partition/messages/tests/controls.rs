@@ -260,6 +260,30 @@ fn key_at_its_limit_delays_no_other() {
 }
 
 #[test]
+fn exceptions_bind_one_group_and_keep_the_buckets_of_others() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let hourly = |count| Limit {
+        rate: Some(Rate::new(count, 3_600)),
+        in_flight_max: None,
+    };
+    let mut all = QueuePatch::default();
+    all.set_limits(Limit::default(), Some(hourly(1)));
+    for group in ["paused", "plain", "large"] {
+        driver.send(group, &[0; 5]);
+    }
+    let mut received_with = |all: &QueuePatch| {
+        driver.patch(|patch| patch.clone_from(all));
+        driver.receive(SOURCE, 20).len()
+    };
+    all.set_group_pause("paused", Some(WallTime(u64::MAX)));
+    assert_eq!(received_with(&all), 2);
+    all.set_group_limit("large", hourly(3));
+    assert_eq!(received_with(&all), 3);
+    all.set_group_pause("paused", None);
+    assert_eq!(received_with(&all), 1);
+}
+
+#[test]
 fn key_gets_its_burst_and_then_the_rate() {
     for (burst, expected) in [(None, [10, 1, 1]), (Some(3), [3, 1, 1]), (Some(0), [1, 1, 1])] {
         let mut driver = Driver::new(QueueType::Standard);
