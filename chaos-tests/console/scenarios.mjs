@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 
 import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
+import { badDeploy } from './deploy.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
 import { jobs } from './jobs.mjs';
 import { lookup } from './lookup.mjs';
@@ -150,6 +151,7 @@ await jobs(cluster, tab);
 await lookup(cluster, tab);
 await workflows(cluster, tab);
 await namedJobs(cluster, tab);
+await badDeploy(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {
   await tab.open('queue?kind=realm&queue=default');

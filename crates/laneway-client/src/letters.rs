@@ -4,7 +4,7 @@ use laneway_wire::failures::LetterDetailsPage;
 use laneway_wire::inspect::{Caller, ErrorGroups, ResolveRequest, ResolveResponse};
 use laneway_wire::queues::PAGE_MAX;
 
-use crate::path::push_query;
+use crate::path::{push_given, push_query};
 use crate::{Client, ClientError};
 
 impl Client {
@@ -17,6 +17,31 @@ impl Client {
     pub async fn error_groups(&self, offset: usize) -> Result<ErrorGroups, ClientError> {
         self.get(&format!("/v1/dead-letters?limit={PAGE_MAX}&offset={offset}"))
             .await
+    }
+
+    /// The largest groups of one queue or of all, in which errors may differ in their ids and numbers. Needs
+    /// feature level 8.
+    pub async fn pattern_groups(
+        &self,
+        queue: Option<&str>,
+        offset: usize,
+    ) -> Result<ErrorGroups, ClientError> {
+        let mut path = format!("/v1/dead-letters?groupBy=pattern&limit={PAGE_MAX}&offset={offset}");
+        push_given(&mut path, [("queue", queue)]);
+        self.get(&path).await
+    }
+
+    /// Like [`Self::letters_with_failures`], for only the error group with the id `group`.
+    pub async fn letters_of_group(
+        &self,
+        kind: &str,
+        queue: &str,
+        group: &str,
+        cursor: Option<&str>,
+    ) -> Result<LetterDetailsPage, ClientError> {
+        let mut path = page_path(kind, queue, cursor);
+        push_query(&mut path, "group", group);
+        self.get(&path).await
     }
 
     /// A page of the dead letters that one queue holds, newest first, with their recent failures.

@@ -40,10 +40,16 @@ impl Client {
     /// The last hour of a queue or realm. `kind` is `lane`, `message` or `realm`, and is needed if several
     /// have the name.
     pub async fn queue_history(&self, kind: Option<&str>, queue: &str) -> Result<QueueHistory, ClientError> {
-        let mut path = String::from("/v1/overview/history");
-        push_query(&mut path, "kind", kind.unwrap_or_default());
-        push_query(&mut path, "queue", queue);
-        self.get(&path).await
+        self.get(&history_path(kind, queue)).await
+    }
+
+    /// The same for the last day. Needs a broker of version 0.8.
+    pub async fn queue_history_of_day(
+        &self,
+        kind: Option<&str>,
+        queue: &str,
+    ) -> Result<QueueHistory, ClientError> {
+        self.get(&(history_path(kind, queue) + "&window=day")).await
     }
 
     /// The live workers of a queue or realm. `kind` is as for [`Self::queue_history`]. Needs a broker of
@@ -86,4 +92,11 @@ impl Client {
             }
         }
     }
+}
+
+fn history_path(kind: Option<&str>, queue: &str) -> String {
+    let mut path = String::from("/v1/overview/history");
+    push_query(&mut path, "kind", kind.unwrap_or_default());
+    push_query(&mut path, "queue", queue);
+    path
 }

@@ -358,6 +358,9 @@ pub enum Effect {
     /// The job or workflow with this id has ended, or the workflow has parked.
     #[doc(hidden)]
     Ended(u128),
+    /// An attempt of the job with this id has failed, with the start of this error.
+    #[doc(hidden)]
+    AttemptFailed(u128, Box<str>),
     /// Any dormant lane of the queue may have become claimable by the group.
     #[doc(hidden)]
     DormantReady { queue: QueueId, group: String },

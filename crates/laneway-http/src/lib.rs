@@ -23,6 +23,7 @@ mod exposition;
 mod failures;
 mod fuzz;
 mod gateway;
+mod history;
 mod inspect;
 mod job_state;
 mod json;

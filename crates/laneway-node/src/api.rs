@@ -2,6 +2,7 @@
 //! each request.
 
 mod cluster;
+pub(crate) mod error_pattern;
 mod features;
 mod lanes;
 mod observe;

@@ -84,12 +84,12 @@ impl Inspector {
     pub(crate) fn new(router: Arc<Router>, lanes: Arc<Lanes>, messages: Arc<Messages>) -> Self {
         let dead_letters = DeadLetters::new(Lanes::clone(&lanes), Arc::clone(&messages.realm_format));
         Self {
+            history: Mutex::new(history::History::new(router.replicas.memory())),
             router,
             lanes,
             messages,
             dead_letters: Arc::new(dead_letters),
             timeline: Mutex::default(),
-            history: Mutex::default(),
             large_histories: Mutex::default(),
             late_workflows: Mutex::default(),
             topic_backlogs: Mutex::default(),

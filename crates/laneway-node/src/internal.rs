@@ -9,6 +9,7 @@ pub use laneway_replica::seams::Seams;
 pub use laneway_storage::{Buffer, release_free_pages};
 
 pub use self::ports::reserve_address;
+pub use crate::api::error_pattern::{common_error, error_pattern};
 pub use crate::api::unsettled::Unsettled;
 pub use crate::backup::restore::restore_on;
 pub use crate::cluster::advice::Avoid;
@@ -25,6 +26,7 @@ pub use crate::inspect::history::QueuePoint;
 pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::retention::LargeHistory;
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
+pub use crate::inspect::throughput::Throughput;
 pub use crate::inspect::timeouts::LateWorkflow;
 pub use crate::inspect::warnings::Warnings;
 pub use crate::inspect::workers::QueueWorkers;
@@ -38,7 +40,9 @@ pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
 pub use crate::messages::jobs::context::Delivered;
 pub use crate::messages::mapped::map_payloads;
 pub use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
+pub use crate::messages::peek::PeekFilter;
 pub use crate::messages::receive::ReceiveMode;
+pub use crate::messages::rollups::store::{Gap, Window};
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::node::dev::{DataAck, DataRequest, Injection};
@@ -113,10 +117,12 @@ pub mod jobs {
     pub use laneway_core::internal::controls::NOT_DUE;
     pub use laneway_core::internal::jobs::*;
 
+    pub use crate::messages::history::{FailingName, JobFigures};
     pub use crate::messages::jobs::context::JobContext;
     pub use crate::messages::jobs::delete::DeletedBatch;
+    pub use crate::messages::jobs::failures::{Failures, FrequentError};
     pub use crate::messages::jobs::find::JobLabel;
-    pub use crate::messages::jobs::names::{JobTotals, OUTCOMES, Tally, Times, WINDOW_SECONDS};
+    pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
 }

@@ -18,6 +18,7 @@ pub(crate) mod find;
 pub(crate) mod find_task;
 pub(crate) mod head;
 mod header;
+pub(crate) mod history;
 mod idempotency;
 pub(crate) mod jobs;
 pub(crate) mod leader;
@@ -38,6 +39,7 @@ pub(crate) mod receive;
 pub(crate) mod redrive;
 mod reject;
 pub(crate) mod retention;
+pub(crate) mod rollups;
 mod routed;
 mod sealing;
 pub(crate) mod send;
@@ -106,6 +108,7 @@ pub struct Messages {
     parked: Arc<workflows::list::Parked>,
     held_back: Arc<controls::held_back::ByPartition>,
     names: Arc<jobs::names::Names>,
+    rollups: Arc<rollups::exchange::Rollups>,
     turns: Arc<parking_lot::Mutex<sticky::Turns>>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
@@ -123,6 +126,7 @@ impl Messages {
             usage: Arc::new(queue_expiry::Usage::new(
                 &router.replicas.settings.clock_offset_us,
             )),
+            rollups: Arc::new(rollups::exchange::Rollups::new(&router)),
             router,
             waiters,
             quotas,
@@ -153,6 +157,7 @@ impl Messages {
             Box::pin(controls::scheduled::round(owner, partition))
         });
         runner.spawn(Task::Redrives, self, Self::coordinate_redrives);
+        runner.spawn(Task::Rollups, self, Self::keep_rollups);
         let context = (self.clone(), access.clone());
         runner.on_catalog_leader(
             Task::QueueExpiry,

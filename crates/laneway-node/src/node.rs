@@ -229,6 +229,7 @@ impl Node {
         replicas.begin_shutdown().await;
         self.inner.background.stop();
         self.hand_over().await;
+        self.inner.messages.share_rollups(true).await;
         replicas.stop_groups().await;
         self.sever();
         replicas.stop_actors().await;

@@ -40,10 +40,12 @@ pub enum MemoryKind {
     Topics,
     /// The list of the workers that use this node.
     Workers,
+    /// The last day's charts and counts by name.
+    History,
 }
 
 impl MemoryKind {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Connections,
         Self::Requests,
         Self::Responses,
@@ -52,6 +54,7 @@ impl MemoryKind {
         Self::Partitions,
         Self::Topics,
         Self::Workers,
+        Self::History,
     ];
 
     /// Its label in the metrics.
@@ -65,6 +68,7 @@ impl MemoryKind {
             Self::Partitions => "partitions",
             Self::Topics => "topics",
             Self::Workers => "workers",
+            Self::History => "history",
         }
     }
 

@@ -28,6 +28,9 @@ pub struct BulkRequest {
     /// Part of the error text, in any letter case.
     #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error_contains: Option<String>,
+    /// The id of an error group, by error or by pattern. Needs feature level 8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_group: Option<String>,
     /// Failed at or after this time.
     pub from: Option<String>,
     /// Failed at or before this time.

@@ -7,9 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use reports::{
-    AttentionReason, FullNode, GroupReport, GroupReports, HistoryPoint, LargeHistory, OverviewReport,
-    QueueHistory, QueueRates, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions,
-    RetentionWarning, StoredKind, Unsettled, WorkflowWarning,
+    AttentionReason, FailingJob, FullNode, GroupReport, GroupReports, HistoryGap, HistoryPoint, LargeHistory,
+    OverviewReport, QueueHistory, QueueRates, QueueReport, QueueReports, RealmSubscription,
+    RealmSubscriptions, RetentionWarning, StoredKind, Unsettled, WorkflowWarning,
 };
 pub use workers::{LiveWorker, QueueWorkers, UnattendedBacklog};
 
@@ -151,7 +151,7 @@ pub struct ErrorGroups {
     pub groups: Vec<ErrorGroup>,
 }
 
-/// The dead letters of one queue that have the same origin and error.
+/// The dead letters of one queue that have the same origin, and the same error or pattern.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ErrorGroup {
@@ -162,6 +162,7 @@ pub struct ErrorGroup {
     pub queue: String,
     /// The consumer group, source queue or tyo-mq consumer that failed them.
     pub origin: String,
+    /// In a group by pattern, `*` stands for the ids and numbers that vary.
     pub error: String,
     pub count: u64,
     pub first_failed_at: String,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::input;
+use crate::inspect::HistoryGap;
 use crate::queues::{Attributes, RetryPolicy, attributes, seconds, words};
 
 /// Maximum number of steps of a workflow.
@@ -204,12 +205,16 @@ pub struct JobNames {
     pub window_seconds: u64,
     /// Sorted by name.
     pub names: Vec<JobNameStats>,
-    /// The nodes whose share is left out.
+    /// The nodes that did not respond, whose share is left out in whole or in part.
     pub missing_nodes: Vec<u16>,
+    /// The times whose counts are lost in whole or in part. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<HistoryGap>,
 }
 
 /// The jobs of one name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct JobNameStats {
     /// Empty for jobs without a name. Names beyond 200 on a node count as `other`.
@@ -222,6 +227,20 @@ pub struct JobNameStats {
     pub waiting: Option<Percentiles>,
     /// The last attempt; null if none ran.
     pub running: Option<Percentiles>,
+    /// Attempts that were nacked or whose lease expired, also of jobs that have not ended. Absent below
+    /// feature level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_attempts: Option<u64>,
+    /// The start of their most frequent error, with `*` for the ids and numbers that vary. Needs the
+    /// permission to peek.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// When that error began: its first occurrence in the last day, or after its last pause of over an hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_since: Option<String>,
+    /// When that error last occurred.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failed_at: Option<String>,
 }
 
 /// Seconds, to within about 10 %.

@@ -44,6 +44,12 @@ impl Client {
         self.get(&path("/v1/queues", &[queue, "job-names"])).await
     }
 
+    /// The same for the last day. Needs feature level 8.
+    pub async fn job_names_of_day(&self, queue: &str) -> Result<JobNames, ClientError> {
+        self.get(&(path("/v1/queues", &[queue, "job-names"]) + "?window=day"))
+            .await
+    }
+
     /// Deletes the record of a finished job that is in no workflow.
     pub async fn delete_job(&self, id: &str) -> Result<(), ClientError> {
         self.delete(&path(JOBS, &[id])).await

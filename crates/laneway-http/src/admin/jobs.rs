@@ -36,6 +36,14 @@ pub(super) fn ended(page: &mut Page, messages: &Messages, caller: &Principal) {
             let help = "Jobs that ended in the partitions that this node led.";
             page.add("jobs_total", help, &labels, Value::Int(count));
         }
+        let help =
+            "Attempts of jobs that were nacked or whose lease expired, in the partitions that this node led.";
+        page.add(
+            "job_failed_attempts_total",
+            help,
+            &labels,
+            Value::Int(totals.failed_attempts),
+        );
         let help = "How long the last attempt of a job ran.";
         page.add(
             "job_duration_seconds",

@@ -12,7 +12,7 @@ use laneway_node::inspect::{Kind, Scope};
 use laneway_node::internal::jobs::JobLabel;
 use laneway_node::internal::{Audience, FailureSubject, Source};
 use laneway_node::triage::{Action, Filter, LetterId, SortKey};
-use laneway_node::{DeadLetterRef, Destination};
+use laneway_node::{DeadLetterRef, Destination, FeatureLevel};
 use laneway_wire::dead_letters::{LetterReplay, ReplayedLetter};
 use laneway_wire::failures::{LetterDetails, LetterDetailsPage};
 use laneway_wire::inspect::{self as wire, RESOLVE_MAX};
@@ -34,16 +34,25 @@ pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Respons
     let call = Call::read(
         gateway,
         request,
-        &["kind", "queue", "search", "group", "limit", "offset"],
+        &["kind", "queue", "search", "group", "groupBy", "limit", "offset"],
     )
     .await?;
     let filter = filter(call.query.text("group"), call.query.text("search"))?;
+    let by_pattern = match call.query.text("groupBy").map(str::to_lowercase).as_deref() {
+        None | Some("error") => false,
+        Some("pattern") => true,
+        Some(_) => return Err(ApiError::bad_request("groupBy must be error or pattern")),
+    };
+    if by_pattern {
+        let node = &call.gateway.node;
+        Box::pin(node.require_level(FeatureLevel::RELEASE_0_8, "groupBy=pattern")).await?;
+    }
     let _memory = reserve_for_listing().await?;
     let found = call
         .gateway
         .node
         .inspector()
-        .error_groups(scope(&call)?, filter)
+        .group_letters(scope(&call)?, filter, by_pattern)
         .await?;
     let all = || found.groups.iter().map(|(.., group)| group);
     let body = wire::ErrorGroups {
@@ -309,10 +318,14 @@ fn one_queue(call: &Call) -> Result<Scope<'_>, ApiError> {
 
 fn filter(group: Option<&str>, search: Option<&str>) -> Result<Filter, ApiError> {
     Ok(Filter {
-        group: parse("group", group, |text| u64::from_str_radix(text, 16).ok())?,
+        group: group_key(group)?,
         search: search.map(str::to_lowercase),
         ..Filter::default()
     })
+}
+
+pub(super) fn group_key(id: Option<&str>) -> Result<Option<u64>, ApiError> {
+    parse("group", id, |text| u64::from_str_radix(text, 16).ok())
 }
 
 fn parse<T>(what: &str, text: Option<&str>, parser: fn(&str) -> Option<T>) -> Result<Option<T>, ApiError> {

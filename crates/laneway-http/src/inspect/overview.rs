@@ -7,23 +7,24 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::{Denied, Permission};
-use laneway_node::inspect::Kind;
-use laneway_node::internal::{Figures, FullMemory, QueueReport};
+use laneway_node::inspect::{Kind, Point};
+use laneway_node::internal::{Figures, FullMemory, QueueReport, Window};
 use laneway_wire::inspect::{self as wire, AttentionReason};
 
 use super::retention::{large_histories, retention_warnings, workflow_warnings};
 use super::{kind_name, load, page, scope, unsettled};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::json;
 use crate::queen::group_rates::Rates;
 use crate::queues::call::Call;
+use crate::{history, json};
 
 const ATTENTION_AGE_MS: u64 = 60_000;
 /// Long enough for delays and slow consumers. The alert `LanewayMessageUnsettled` uses the same hour.
 const ATTENTION_UNSETTLED_AGE_MS: u64 = 3_600_000;
 const ATTENTION_LISTED: usize = 10;
 const BUSIEST_LISTED: usize = 5;
+const FAILING_LISTED: usize = 10;
 const NAMED_LISTED: usize = 100;
 const TWINS_LISTED: usize = 100;
 
@@ -62,8 +63,8 @@ pub(crate) async fn me(gateway: Gateway, request: Request) -> Result<Response, A
 }
 
 pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(gateway, request, &[]).await?;
-    let inspector = call.gateway.node.inspector();
+    let call = Call::read(gateway, request, &["window"]).await?;
+    let (inspector, window) = (call.gateway.node.inspector(), history::window(&call.query)?);
     let (queues, timeline) = inspector.overview_report(call.caller()).await?;
     let (total, twins) = (Figures::total(&queues), twins(&queues));
     let mut queues: Vec<_> = queues.into_iter().map(report).collect();
@@ -92,14 +93,9 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
     (body.retention_warnings, body.workflow_warnings) =
         tokio::join!(retention_warnings(node, caller), workflow_warnings(node, caller));
 
-    let timeline = timeline.into_iter().map(|point| wire::TimelinePoint {
-        time_ms: point.at.0 / 1000,
-        load: load(point.depth),
-        sent_per_second: point.rates.map(|(sent, _)| sent),
-        completed_per_second: point.rates.map(|(_, completed)| completed),
-    });
-    body.timeline = timeline.collect();
+    body.failing_jobs = failing_jobs(&call);
     if call.caller().check(Permission::Monitor).is_ok() {
+        add_timeline(&mut body, &call, timeline, window);
         body.large_histories = large_histories(warnings.large_histories, call.caller());
         body.full_nodes = warnings.full_nodes.into_iter().map(full_node).collect();
         body.down_nodes = call.gateway.node.silent_members();
@@ -109,6 +105,47 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
             .then(|| crate::admin::archive::describe(archive));
     }
     Ok(json::response(StatusCode::OK, &body))
+}
+
+fn add_timeline(
+    body: &mut wire::OverviewReport,
+    call: &Call,
+    mut points: Vec<Point>,
+    window: Option<Window>,
+) {
+    let now = call.messages().now();
+    if window == Some(Window::Day) {
+        let end = points.first().map_or(now, |first| first.at);
+        points = [call.gateway.node.inspector().timeline_before(end), points].concat();
+    }
+    if let Some(window) = window {
+        let times = points.iter().map(|point| point.at);
+        body.gaps = history::gaps(history::missing_samples(times, window, now));
+    }
+    let timeline = points.into_iter().map(|point| wire::TimelinePoint {
+        time_ms: point.at.0 / 1000,
+        load: load(point.depth),
+        sent_per_second: point.rates.map(|(sent, _)| sent),
+        completed_per_second: point.rates.map(|(_, completed)| completed),
+    });
+    body.timeline = timeline.collect();
+}
+
+fn failing_jobs(call: &Call) -> Vec<wire::FailingJob> {
+    let mut rows = Vec::new();
+    for failing in call
+        .messages()
+        .failing_names(call.caller())
+        .into_iter()
+        .take(FAILING_LISTED)
+    {
+        let mut row = wire::FailingJob::default();
+        row.failed_attempts = failing.counts.failures.attempts;
+        row.error = history::frequent_error(&failing.counts.failures, call.caller());
+        (row.queue, row.name) = (failing.queue, failing.name);
+        rows.push(row);
+    }
+    rows
 }
 
 pub(crate) async fn queues(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

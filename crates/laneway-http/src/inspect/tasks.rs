@@ -9,7 +9,7 @@ use laneway_node::internal::{Audience, TaskOptions};
 use laneway_wire::controls::TaskRequest;
 use laneway_wire::dead_letters::{BulkRequest, BulkTask, BulkTasks};
 
-use super::dead_letters::{audience, letter_ids, row_id, source};
+use super::dead_letters::{audience, group_key, letter_ids, row_id, source};
 use super::{kind_name, scope};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
@@ -75,6 +75,7 @@ async fn start(call: Call, action: Action) -> Result<Response, ApiError> {
     let mut options = TaskOptions {
         letters: None,
         audience: audience(&source, body.only_failed_group)?,
+        error_group: group_key(body.error_group.as_deref())?,
     };
     if action == Action::Discard && options.audience != Audience::AllGroups {
         return Err(ApiError::bad_request("onlyFailedGroup applies only to a replay"));

@@ -6,9 +6,9 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::NOT_DUE;
-use laneway_node::internal::{Accepted, ControlView, Due, Unchanged, Wait, map_payloads};
+use laneway_node::internal::{Accepted, ControlView, Due, PeekFilter, Unchanged, Wait, map_payloads};
 use laneway_node::messages::{Message, MessageId, MessageState, Messages, PeekedMessage, WallTime};
-use laneway_node::{ErrorClass, RequestError, budget};
+use laneway_node::{ErrorClass, FeatureLevel, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
 use laneway_wire::queues as wire;
 
@@ -63,7 +63,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
 }
 
 pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(gateway, request, &["limit", "cursor", "state"]).await?;
+    let call = Call::read(gateway, request, &["limit", "cursor", "state", "stuck"]).await?;
     let state = match call.query.text("state").map(str::parse) {
         None => None,
         Some(Ok(wire::MessageState::Visible)) => Some(MessageState::Visible),
@@ -71,9 +71,18 @@ pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response,
         Some(Ok(wire::MessageState::Delayed)) => Some(MessageState::Delayed),
         Some(Err(error)) => return Err(ApiError::bad_request(format!("state {error}"))),
     };
+    let filter = match (call.query.flag("stuck"), state) {
+        (false, state) => PeekFilter::State(state),
+        (true, None) => {
+            let node = &call.gateway.node;
+            Box::pin(node.require_level(FeatureLevel::RELEASE_0_8, "stuck")).await?;
+            PeekFilter::Stuck
+        }
+        (true, Some(_)) => return Err(ApiError::bad_request("give state or stuck, not both")),
+    };
     let (page, queue) = (call.page()?, call.queue().await?);
     let _memory = budget::reserve_for_payloads().await?;
-    let page = Box::pin(call.messages().peek_controls(&queue, state, &page)).await?;
+    let page = Box::pin(call.messages().peek_controls(&queue, filter, &page)).await?;
     let prefix = call.messages().attribute_prefix();
     let mut body = wire::PeekedJobPage::default();
     body.messages = page

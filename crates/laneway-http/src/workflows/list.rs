@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal::jobs::{JobFilter, Times, WINDOW_SECONDS};
+use laneway_node::internal::Window;
+use laneway_node::internal::jobs::{JobFilter, NameCounts, Times};
 use laneway_node::messages::WallTime;
 use laneway_wire::input::duration;
 use laneway_wire::workflows as wire;
@@ -16,7 +17,7 @@ use crate::gateway::Gateway;
 use crate::job_state::job_state;
 use crate::names::quoted;
 use crate::queues::call::Call;
-use crate::{json, stamp};
+use crate::{history, json, stamp};
 
 const PARAMETERS: &[&str] = &["queue", "name", "state", "since", "limit", "cursor"];
 
@@ -60,15 +61,23 @@ fn since(call: &Call) -> Result<WallTime, ApiError> {
 }
 
 pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(gateway, request, &[]).await?;
+    let call = Call::read(gateway, request, &["window"]).await?;
+    let window = history::window(&call.query)?.unwrap_or(Window::Hour);
     let queue = Box::pin(call.messages().resolve(&call.queue().await?)).await?;
-    let (names, missing_nodes) = call.messages().job_names(queue.queue_id()).await?;
+    let figures = call.messages().job_names(&queue, window).await?;
     let mut body = wire::JobNames::default();
-    (body.window_seconds, body.missing_nodes) = (WINDOW_SECONDS, missing_nodes);
-    for (name, tally) in names {
+    (body.window_seconds, body.missing_nodes) = (window.seconds(), figures.missing_nodes);
+    body.gaps = history::gaps(figures.gaps);
+    for (name, NameCounts { ended, failures }) in figures.names {
         let mut shown = wire::JobNameStats::default();
-        [shown.succeeded, shown.failed, shown.cancelled, shown.skipped] = tally.counts;
-        (shown.waiting, shown.running) = (percentiles(&tally.waiting), percentiles(&tally.running));
+        [shown.succeeded, shown.failed, shown.cancelled, shown.skipped] = ended.counts;
+        (shown.waiting, shown.running) = (percentiles(&ended.waiting), percentiles(&ended.running));
+        if figures.has_failures {
+            shown.failed_attempts = Some(failures.attempts);
+            shown.error = history::frequent_error(&failures, call.caller());
+            shown.failing_since = failures.most_frequent().map(|error| stamp::millis(error.first));
+            shown.last_failed_at = failures.most_frequent().map(|error| stamp::millis(error.last));
+        }
         shown.name = name;
         body.names.push(shown);
     }

@@ -15,6 +15,7 @@ mod client;
 mod configure;
 mod connections;
 mod encryption;
+mod error_patterns;
 mod failover;
 mod fanout;
 mod figures;

@@ -54,6 +54,7 @@ tasks! {
     ClockGuard = "clock_guard",
     NodeHistory = "node_history",
     QueueHistory = "queue_history",
+    Rollups = "rollups",
     HistorySize = "history_size",
     KeyRevocation = "key_revocation",
     Webhooks = "webhooks",

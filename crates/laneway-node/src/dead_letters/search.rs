@@ -12,10 +12,11 @@ use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 
 use self::oldest::Oldest;
-use super::filter::{Predicate, error_group};
+use super::filter::{Predicate, error_group, pattern_group};
 use super::messages::MessageHolder;
 use super::{DeadLetters, Found, Holder, Kind, START};
 use crate::api::RequestError;
+use crate::api::error_pattern::common_error;
 use crate::api::triage::{ErrorGroup, Filter, LetterId, SortKey};
 use crate::messages::leader::Leader;
 use crate::routing::AtLeader;
@@ -34,6 +35,9 @@ pub(crate) struct Search {
     pub(crate) newest_first: bool,
     pub(crate) cursor: Option<SortKey>,
     pub(crate) limit: usize,
+    /// Only [`GroupByPattern`] conveys it.
+    #[serde(skip)]
+    pub(crate) by_pattern: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -71,6 +75,24 @@ impl AtLeader<DeadLetters> for SearchLetters<MessageHolder> {
     async fn run(self, owner: &DeadLetters, group: PartitionId) -> Result<Matches, RequestError> {
         let holders = self.queues.into_iter().map(MessageHolder::holder).collect();
         owner.search_partition(group, holders, &self.search).await
+    }
+}
+
+/// Groups the dead letters of queues of every kind by the patterns of their errors. Needs feature level 8.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GroupByPattern(pub(crate) Vec<Holder>, pub(crate) Filter);
+
+impl AtLeader<DeadLetters> for GroupByPattern {
+    const WRITES: bool = false;
+    type Answer = Matches;
+
+    async fn run(self, owner: &DeadLetters, group: PartitionId) -> Result<Matches, RequestError> {
+        let search = Search {
+            filter: self.1,
+            by_pattern: true,
+            ..Search::default()
+        };
+        owner.search_partition(group, self.0, &search).await
     }
 }
 
@@ -142,7 +164,12 @@ impl Matches {
         self.total += 1;
         self.last_failed = self.last_failed.max(Some(found.failed));
         self.add_key(search, (found.failed, found.id));
-        let key = (queue, error_group(&found.origin, &found.error));
+        let group_of = if search.by_pattern {
+            pattern_group
+        } else {
+            error_group
+        };
+        let key = (queue, group_of(&found.origin, &found.error));
         if self.groups.len() < GROUPS_MAX || self.groups.contains_key(&key) {
             let group = ErrorGroup {
                 origin: found.origin,
@@ -189,6 +216,9 @@ impl Matches {
     fn add_group(&mut self, key: (QueueId, u64), group: ErrorGroup) {
         let add = |sum: &mut ErrorGroup| {
             sum.count += group.count;
+            if sum.error != group.error {
+                sum.error = common_error(&sum.error, &group.error);
+            }
             (sum.first, sum.last) = (sum.first.min(group.first), sum.last.max(group.last));
         };
         self.groups.entry(key).and_modify(add).or_insert(group);

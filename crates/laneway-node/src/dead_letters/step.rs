@@ -35,7 +35,7 @@ pub(crate) struct Selection {
 }
 
 /// What a task has beyond the fields of release 0.2. Any but the default needs feature level 3. Stored, so it
-/// never gains a field.
+/// never gains a serialized field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Extension {
     pub(super) kind: Kind,
@@ -43,6 +43,9 @@ pub(crate) struct Extension {
     /// Only these dead letters of a message queue or realm.
     pub(super) letters: Option<BTreeSet<LetterId>>,
     pub(super) audience: Audience,
+    /// Needs feature level 8. It is stored after the other fields, and sent as [`InErrorGroup`].
+    #[serde(skip)]
+    pub(super) error_group: Option<u64>,
 }
 
 impl Default for Extension {
@@ -52,6 +55,7 @@ impl Default for Extension {
             project: DEFAULT_PROJECT.to_owned(),
             letters: None,
             audience: Audience::AllGroups,
+            error_group: None,
         }
     }
 }
@@ -72,6 +76,7 @@ impl Job {
         let mut predicate = Predicate::new(selection.filter.clone());
         predicate.cutoffs = selection.cutoffs.clone();
         predicate.letters = extension.letters.clone();
+        predicate.error_group = extension.error_group;
         ((extension.kind, selection.queue), Arc::new(predicate))
     }
 }
@@ -116,10 +121,16 @@ impl DeadLetters {
             }
             let (mut parts, mut next) = (Vec::new(), Some(START));
             while let Some(from) = next {
-                let count =
-                    router.at_route_with(self, router.leader_deadline(), route, Count(job.clone(), from));
+                let (count, deadline) = (Count(job.clone(), from), router.leader_deadline());
                 let part;
-                (part, next) = count.await?;
+                (part, next) = match job.1.error_group {
+                    Some(key) => {
+                        router
+                            .at_route_with(self, deadline, route, InErrorGroup(key, count))
+                            .await?
+                    }
+                    None => router.at_route_with(self, deadline, route, count).await?,
+                };
                 parts.push(part);
             }
             Ok::<_, RouteError>(parts)
@@ -135,6 +146,11 @@ impl DeadLetters {
     /// Makes one attempt, so that a partition without a leader does not hold up the others.
     pub(super) async fn send_step(&self, route: Route, step: Step) -> Result<Stepped, RouteError> {
         let (router, now) = (&self.lanes.router, Instant::now());
+        if let Some(key) = step.job.1.error_group {
+            return router
+                .at_route_with(self, now, route, InErrorGroup(key, step))
+                .await;
+        }
         if !step.job.1.is_default() {
             return router.at_route_with(self, now, route, step).await;
         }
@@ -239,6 +255,32 @@ impl AtLeader<DeadLetters> for Step {
         };
         stepped.next = stepped.next.or(page.next);
         Ok(stepped)
+    }
+}
+
+/// A request for only the error group with this key. Needs feature level 8.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct InErrorGroup<R>(u64, R);
+
+impl AtLeader<DeadLetters> for InErrorGroup<Count> {
+    const WRITES: bool = false;
+    type Answer = (Counted, Option<LetterId>);
+
+    async fn run(self, owner: &DeadLetters, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Self(key, Count(mut job, from)) = self;
+        Arc::make_mut(&mut job.1).error_group = Some(key);
+        Count(job, from).run(owner, group).await
+    }
+}
+
+impl AtLeader<DeadLetters> for InErrorGroup<Step> {
+    const WRITES: bool = true;
+    type Answer = Stepped;
+
+    async fn run(self, owner: &DeadLetters, group: PartitionId) -> Result<Stepped, RequestError> {
+        let Self(key, mut step) = self;
+        Arc::make_mut(&mut step.job.1).error_group = Some(key);
+        step.run(owner, group).await
     }
 }
 

@@ -46,6 +46,8 @@ pub struct TaskOptions {
     /// Only these dead letters of a message queue or realm.
     pub letters: Option<BTreeSet<LetterId>>,
     pub audience: Audience,
+    /// Only the error group with this key.
+    pub error_group: Option<u64>,
 }
 
 /// A lane queue, a dead-letter queue or a realm.
@@ -108,12 +110,19 @@ impl Task {
     fn encode(&self) -> Bytes {
         if self.extension.is_default() {
             codec::encode(self).into()
+        } else if let Some(key) = self.extension.error_group {
+            codec::encode(&(self, &self.extension, key)).into()
         } else {
             codec::encode(&(self, &self.extension)).into()
         }
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, codec::DecodeError> {
+        if let Ok((task, mut extension, key)) = codec::decode::<(Self, Extension, u64)>(bytes) {
+            extension.error_group = Some(key);
+            let extension = Arc::new(extension);
+            return Ok(Self { extension, ..task });
+        }
         match codec::decode::<(Self, _)>(bytes) {
             Ok((task, extension)) => Ok(Self { extension, ..task }),
             Err(_) => codec::decode(bytes),
@@ -134,17 +143,15 @@ impl DeadLetters {
             project: source.project,
             letters: options.letters,
             audience: options.audience,
+            error_group: options.error_group,
         });
         if !extension.is_default() {
-            let action = if source.kind == Kind::Lane {
-                "onlyFailedGroup"
-            } else {
-                "a task on a message queue or realm"
+            let (level, action) = match (extension.error_group, source.kind) {
+                (Some(_), _) => (FeatureLevel::RELEASE_0_8, "errorGroup"),
+                (None, Kind::Lane) => (FeatureLevel::RELEASE_0_3, "onlyFailedGroup"),
+                (None, _) => (FeatureLevel::RELEASE_0_3, "a task on a message queue or realm"),
             };
-            self.lanes
-                .router
-                .require_level(FeatureLevel::RELEASE_0_3, action)
-                .await?;
+            self.lanes.router.require_level(level, action).await?;
         }
         let mut selection = Arc::new(Selection {
             queue: source.id,
@@ -352,8 +359,14 @@ mod tests {
             project: "p".to_owned(),
             letters: Some(["e-f".parse().unwrap()].into()),
             audience: Audience::FailedGroup,
+            error_group: None,
         });
         let stored = [&stored[..], b"\x02\x01p\x01\x01\x0e\x0f\x01"].concat();
+        assert_eq!(task.encode(), stored);
+        assert_eq!(Task::decode(&stored).unwrap(), task);
+
+        Arc::make_mut(&mut task.extension).error_group = Some(16);
+        let stored = [&stored[..], b"\x10"].concat();
         assert_eq!(task.encode(), stored);
         assert_eq!(Task::decode(&stored).unwrap(), task);
     }

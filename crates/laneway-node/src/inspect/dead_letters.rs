@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, try_join};
+use laneway_raft::FeatureLevel;
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::api::DeadLetterRef;
 use crate::api::triage::{Action, ErrorGroup, Filter, Letter, LetterId, SortKey};
-use crate::dead_letters::search::{Matches, Search, SearchLetters};
+use crate::dead_letters::search::{GroupByPattern, Matches, Search, SearchLetters};
 use crate::dead_letters::task::{Source, Task};
 use crate::dead_letters::{START, messages};
 use crate::messages::{Error, ErrorCode, WallTime};
@@ -84,11 +85,23 @@ impl Inspector {
         scope: Scope<'a>,
         filter: Filter,
     ) -> BoxFuture<'a, Result<GroupedLetters, Error>> {
+        self.group_letters(scope, filter, false)
+    }
+
+    /// Groups the matching dead letters by queue, origin, and either the error or its pattern.
+    #[doc(hidden)]
+    pub fn group_letters<'a>(
+        &'a self,
+        scope: Scope<'a>,
+        filter: Filter,
+        by_pattern: bool,
+    ) -> BoxFuture<'a, Result<GroupedLetters, Error>> {
         Box::pin(async move {
             let mut members = self.members(scope).await?;
             members.retain(Member::may_hold_dead_letters);
             let search = Arc::new(Search {
                 filter,
+                by_pattern,
                 ..Search::default()
             });
             let matches = self.search(&members, &search).await?;
@@ -123,6 +136,7 @@ impl Inspector {
                 newest_first: true,
                 cursor,
                 limit,
+                by_pattern: false,
             };
             let (queue, ids, next, _) = self.page(scope, search).await?;
             let mut letters = Vec::new();
@@ -153,6 +167,7 @@ impl Inspector {
                 newest_first: false,
                 cursor,
                 limit,
+                by_pattern: false,
             };
             let (queue, mut ids, mut next, truncated) = self.page(scope, search).await?;
             // The sort is stable, which keeps the order within each lane.
@@ -263,6 +278,18 @@ impl Inspector {
     }
 
     async fn search_parts(&self, members: &[Member], search: &Arc<Search>) -> Result<Vec<Matches>, Error> {
+        let (router, host) = (&*self.router, &*self.dead_letters);
+        if search.by_pattern {
+            router
+                .require_level(FeatureLevel::RELEASE_0_8, "grouping by pattern")
+                .await?;
+            let holders = members.iter().map(|member| (member.kind, member.id)).collect();
+            let request = GroupByPattern(holders, search.filter.clone());
+            let parts = router.read_available(|route| {
+                router.at_route_with(host, router.leader_deadline(), route, request.clone())
+            });
+            return Ok(Box::pin(parts).await?);
+        }
         let (of_lanes, others): (Vec<_>, Vec<_>) =
             members.iter().partition(|member| member.kind == Kind::Lane);
         let of_lanes = SearchLetters {
@@ -276,7 +303,6 @@ impl Inspector {
                 .collect(),
             search: Arc::clone(search),
         };
-        let (router, host) = (&*self.router, &*self.dead_letters);
         let parts = router.read_available(|route| {
             let deadline = router.leader_deadline();
             try_join(

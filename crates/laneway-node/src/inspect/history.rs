@@ -1,4 +1,4 @@
-//! An hour of figures per queue, sampled in the background and kept in memory.
+//! A day of figures per queue, sampled in the background and kept in memory.
 //!
 //! The running node with the lowest number samples the cluster, and the others copy its samples. So the
 //! partitions are read once whatever the cluster's size, and the history outlives any one node.
@@ -24,11 +24,11 @@ use super::queues::{Figures, partition_readings};
 use super::timeline::{Counter, Point, Timeline};
 use super::{Inspector, Kind, Member, Scope};
 use crate::background::{Runner, Task};
+use crate::memory::{MemoryAccount, MemoryCharge, MemoryKind};
+use crate::messages::rollups::store::{Window, history_bytes_max};
 use crate::messages::{DEFAULT_PROJECT, Error};
 use crate::routing::Verb;
 use crate::routing::partial::{counts_are_partial, with_partial_reads};
-
-const WINDOW_SECONDS: u64 = 3_600;
 
 /// A slow sample is followed by a longer pause, this many times its duration, which bounds the load of
 /// sampling.
@@ -37,6 +37,9 @@ const PERIOD_SECONDS_MIN: u64 = 30;
 const PERIOD_SECONDS_MAX: u64 = 300;
 
 const SAMPLES_MAX: usize = 120;
+
+/// Beyond the last hour, the first sample of each such step is kept.
+const STEP_US: u64 = 900_000_000;
 
 /// Queues in one sample. Empty queues need no entry.
 const QUEUES_MAX: usize = 1_000;
@@ -47,6 +50,7 @@ const _: () = assert!(SAMPLES_MAX * QUEUES_MAX * size_of::<(QueueId, Figures)>()
 /// unable to.
 const TAKEOVER_PERIODS: u64 = 3;
 
+const BACKFILL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -91,6 +95,18 @@ impl Sample {
         self.queues = queues;
     }
 
+    fn totals(&self) -> Point {
+        Point {
+            at: self.at,
+            depth: self.total.depth,
+            rates: self.rates,
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        (size_of::<Self>() + size_of_val(&*self.queues)) as u64
+    }
+
     /// The sum over `queues`, unless the sample left one of them out.
     fn point(&self, queues: &[QueueId]) -> Option<QueuePoint> {
         let figures = |queue: &QueueId| match self.queues.binary_search_by_key(queue, |(id, _)| *id) {
@@ -106,10 +122,31 @@ impl Sample {
 }
 
 /// The samples, oldest first.
-#[derive(Debug, Default)]
-pub(super) struct History(VecDeque<Arc<Sample>>);
+#[derive(Debug)]
+pub(super) struct History {
+    hour: VecDeque<Arc<Sample>>,
+    day: VecDeque<Arc<Sample>>,
+    /// For `day`.
+    charge: MemoryCharge,
+    bytes_max: u64,
+}
 
 impl History {
+    pub(super) fn new(account: &MemoryAccount) -> Self {
+        Self {
+            hour: VecDeque::new(),
+            day: VecDeque::new(),
+            charge: account.charge(MemoryKind::History, 0),
+            bytes_max: history_bytes_max(account),
+        }
+    }
+
+    fn samples(&self, window: Window) -> impl Iterator<Item = &Arc<Sample>> {
+        let first = self.hour.front().filter(|_| window == Window::Day);
+        let earlier = (self.day.iter()).take_while(move |old| first.is_some_and(|first| old.at < first.at));
+        earlier.chain(&self.hour)
+    }
+
     /// The totals of the whole samples, merged with the finer `live` points.
     pub(super) fn timeline(&self, mut live: Vec<Point>) -> Vec<Point> {
         let is_covered = |at: WallTime| {
@@ -118,16 +155,10 @@ impl History {
                 .is_some_and(|point| point.at <= at.plus_seconds(PERIOD_SECONDS_MIN / 2))
         };
         let samples = self
-            .0
+            .hour
             .iter()
             .filter(|sample| !sample.partial && !is_covered(sample.at));
-        let mut points: Vec<_> = samples
-            .map(|sample| Point {
-                at: sample.at,
-                depth: sample.total.depth,
-                rates: sample.rates,
-            })
-            .collect();
+        let mut points: Vec<_> = samples.map(|sample| sample.totals()).collect();
         points.append(&mut live);
         points.sort_by_key(|point| point.at);
         points
@@ -135,20 +166,40 @@ impl History {
 
     /// Also drops samples that are not earlier, which exist after the clock was set back.
     fn push(&mut self, sample: Arc<Sample>) {
-        self.0
-            .retain(|old| old.at < sample.at && sample.at <= old.at.plus_seconds(WINDOW_SECONDS));
-        if self.0.len() == SAMPLES_MAX {
-            self.0.pop_front();
+        let keeps = |old: &Sample, window: Window| old.at < sample.at && window.start(sample.at) <= old.at;
+        self.hour.retain(|old| keeps(old, Window::Hour));
+        self.day.retain(|old| keeps(old, Window::Day));
+        if (self.day.back()).is_none_or(|last| last.at.0 / STEP_US < sample.at.0 / STEP_US) {
+            self.day.push_back(Arc::clone(&sample));
         }
-        self.0.push_back(sample);
+        let mut bytes: u64 = self.day.iter().map(|sample| sample.bytes()).sum();
+        while bytes > self.bytes_max
+            && let Some(oldest) = self.day.pop_front()
+        {
+            bytes -= oldest.bytes();
+        }
+        self.charge.resize(bytes);
+        if self.hour.len() == SAMPLES_MAX {
+            self.hour.pop_front();
+        }
+        self.hour.push_back(sample);
+    }
+
+    /// Adds those of a peer's samples that are older than all of this node's.
+    fn prepend(&mut self, mut samples: Vec<Arc<Sample>>) {
+        let own = Vec::from_iter(self.samples(Window::Day).cloned());
+        samples.retain(|sample| own.first().is_none_or(|first| sample.at < first.at));
+        for sample in samples.into_iter().chain(own) {
+            self.push(sample);
+        }
     }
 
     fn newest(&self) -> WallTime {
-        self.0.back().map(|sample| sample.at).unwrap_or_default()
+        self.hour.back().map(|sample| sample.at).unwrap_or_default()
     }
 
     fn is_older_than(&self, periods: u64, now: WallTime) -> bool {
-        self.0.back().is_none_or(|newest| {
+        self.hour.back().is_none_or(|newest| {
             now.0.abs_diff(newest.at.0) / 1_000_000 >= periods.saturating_mul(newest.period_seconds)
         })
     }
@@ -166,9 +217,13 @@ struct PeerHistory {
 }
 
 impl Inspector {
-    /// The last hour of the queue or realm that `scope` names, oldest first, with a point for now.
+    /// The figures of the queue or realm that `scope` names, oldest first, with a point for now.
     #[doc(hidden)]
-    pub fn queue_history<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Result<Vec<QueuePoint>, Error>> {
+    pub fn queue_history<'a>(
+        &'a self,
+        scope: Scope<'a>,
+        window: Window,
+    ) -> BoxFuture<'a, Result<Vec<QueuePoint>, Error>> {
         Box::pin(async move {
             let members = self.members_of_one(scope).await?;
             let (figures, _) = self.measure(&members, false).await?;
@@ -179,12 +234,39 @@ impl Inspector {
             };
             let queues: Vec<_> = members.iter().map(|member| member.id).collect();
             let history = self.history();
-            let earlier = history.0.iter().filter(|sample| sample.at < now.at);
+            let earlier = history.samples(window).filter(|sample| sample.at < now.at);
             Ok(earlier
                 .filter_map(|sample| sample.point(&queues))
                 .chain([now])
                 .collect())
         })
+    }
+
+    /// The totals of the last day's whole samples before a time.
+    #[doc(hidden)]
+    pub fn timeline_before(&self, end: WallTime) -> Vec<Point> {
+        let history = self.history();
+        let samples = history
+            .samples(Window::Day)
+            .filter(|it| !it.partial && it.at < end);
+        samples.map(|sample| sample.totals()).collect()
+    }
+
+    /// Asks every peer once for its samples. In a rolling restart, some have only just started themselves.
+    pub(crate) async fn backfill_history(&self) {
+        let mut waiting = Vec::from_iter(self.router.peers.iter().flat_map(|peers| peers.nodes()));
+        while !waiting.is_empty() {
+            sleep(BACKFILL_INTERVAL).await;
+            for peer in self.router.responding_peers() {
+                if waiting.contains(&peer)
+                    && self.router.feature_level() >= FeatureLevel::RELEASE_0_3
+                    && let Some(response) = self.read_history(peer, Some(WallTime(0))).await
+                {
+                    self.history().prepend(response.samples);
+                    waiting.retain(|node| *node != peer);
+                }
+            }
+        }
     }
 
     /// Takes or copies samples until the task is aborted.
@@ -214,7 +296,12 @@ impl Inspector {
         let is_wanted = |sample: &&Arc<Sample>| after.is_some_and(|after| after < sample.at);
         let response = PeerHistory {
             traffic: self.traffic(),
-            samples: self.history().0.iter().filter(is_wanted).cloned().collect(),
+            samples: self
+                .history()
+                .samples(Window::Day)
+                .filter(is_wanted)
+                .cloned()
+                .collect(),
         };
         Ok(vec![codec::encode(&response).into()])
     }
@@ -309,7 +396,7 @@ mod tests {
     }
 
     fn history(seconds: impl IntoIterator<Item = u64>) -> History {
-        let mut history = History::default();
+        let mut history = History::new(&MemoryAccount::new(1 << 30));
         for second in seconds {
             history.push(Arc::new(Sample {
                 at: at(second),

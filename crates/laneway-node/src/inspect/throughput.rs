@@ -1,4 +1,4 @@
-//! A message queue's rates of sends and acks over the last hour, summed over the nodes.
+//! A message queue's rates of sends and acks, summed over the nodes.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Inspector, Kind, Scope};
 use crate::messages::Error;
+use crate::messages::history::INTERVALS_PER_STEP;
+use crate::messages::rollups::store::{Gap, Window};
 use crate::messages::traffic::{INTERVAL_US, IntervalCount};
 use crate::routing::Verb;
-
-const WINDOW_US: u64 = 3_600_000_000;
 
 /// Asks a node for its counts of these queues. Needs feature level 5.
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,39 +22,81 @@ pub(crate) struct ReadTraffic(Vec<QueueId>);
 /// The end of an interval, and the messages sent and acknowledged per second in it.
 type Rates = (WallTime, f64, f64);
 
+#[derive(Debug, Default)]
+pub struct Throughput {
+    /// Oldest first.
+    pub rates: Vec<Rates>,
+    pub missing_nodes: Vec<u16>,
+    pub gaps: Vec<Gap>,
+}
+
 impl Inspector {
-    /// The rates of the queue or realm that `scope` names, oldest first. There are none for a lane queue,
-    /// whose traffic is counted only by partition, or below feature level 5.
+    /// The rates of the queue or realm that `scope` names. There are none for a lane queue, whose traffic is
+    /// counted only by partition, or below feature level 5. Below level 8 they cover only an hour.
     #[doc(hidden)]
     pub fn queue_throughput<'a>(
         &'a self,
         scope: Scope<'a>,
+        window: Window,
         since: WallTime,
-    ) -> BoxFuture<'a, Result<Vec<Rates>, Error>> {
+    ) -> BoxFuture<'a, Result<Throughput, Error>> {
         Box::pin(async move {
-            let members = self.members_of_one(scope).await?;
+            let (members, mut found) = (self.members_of_one(scope).await?, Throughput::default());
             if members[0].kind == Kind::Lane || self.router.feature_level() < FeatureLevel::RELEASE_0_5 {
-                return Ok(Vec::new());
+                return Ok(found);
             }
-            let request = ReadTraffic(members.iter().map(|member| member.id).collect());
-            let mut counts = self.messages.traffic.of(&request.0);
-            for response in self.ask_peers(request.to_call()).await {
-                counts.extend(codec::decode::<Vec<IntervalCount>>(&response).unwrap_or_default());
+            let (messages, queues) = (&self.messages, Vec::from_iter(members.iter().map(|it| it.id)));
+            if !messages.shares_rollups() {
+                let mut counts = self.own_traffic(&queues);
+                for response in self.ask_peers(ReadTraffic(queues).to_call()).await {
+                    counts.extend(codec::decode::<Vec<IntervalCount>>(&response).unwrap_or_default());
+                }
+                found.rates = rates(&counts, since, self.now());
+                return Ok(found);
             }
-            Ok(rates(&counts, since, self.now()))
+            found.missing_nodes = messages.refresh_rollups(&queues).await;
+            let (counts_of, now) = (|window| messages.traffic_of(&queues, window, false), self.now());
+            if window == Window::Day {
+                found.rates = earlier_rates(&counts_of(window), since, now);
+            }
+            let covered = found.rates.last().map(|last| last.0).unwrap_or_default();
+            let recent = rates(&counts_of(Window::Hour), since, now).into_iter();
+            found.rates.extend(recent.filter(|rates| rates.0 > covered));
+            for row in members.iter().filter_map(|member| member.row.as_ref()) {
+                found.gaps.extend(messages.count_gaps(row, window));
+            }
+            Ok(found)
         })
     }
 
     pub(crate) async fn send_traffic(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         let ReadTraffic(queues) = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.messages.traffic.of(&queues)).into()])
+        Ok(vec![codec::encode(&self.own_traffic(&queues)).into()])
     }
+
+    fn own_traffic(&self, queues: &[QueueId]) -> Vec<IntervalCount> {
+        self.messages.flush_counts();
+        self.messages.traffic_of(queues, Window::Hour, true)
+    }
+}
+
+/// The rates of the steps that begin before the last hour.
+fn earlier_rates(counts: &[IntervalCount], since: WallTime, now: WallTime) -> Vec<Rates> {
+    let (step_us, hour) = (INTERVALS_PER_STEP * INTERVAL_US, Window::Hour.start(now));
+    let rates_of = |step: u64| {
+        let own = counts.iter().filter(|count| count.0 / INTERVALS_PER_STEP == step);
+        let (sent, acknowledged) = own.fold((0, 0), |sum, count| (sum.0 + count.1, sum.1 + count.2));
+        let rate = |count: u64| count as f64 * 1e6 / step_us as f64;
+        (WallTime((step + 1) * step_us), rate(sent), rate(acknowledged))
+    };
+    let steps = since.max(Window::Day.start(now)).0 / step_us..hour.0.div_ceil(step_us);
+    steps.filter(|_| since < hour).map(rates_of).collect()
 }
 
 /// The current interval may have just begun, so it is merged with the one before.
 fn rates(counts: &[IntervalCount], since: WallTime, now: WallTime) -> Vec<Rates> {
     let last = (now.0 / INTERVAL_US).saturating_sub(1);
-    let since = since.0.max(now.0.saturating_sub(WINDOW_US));
+    let since = since.max(Window::Hour.start(now)).0;
     let first = (since / INTERVAL_US).min(last).saturating_sub(1);
     let rates_of = |interval: u64| {
         let start = interval * INTERVAL_US;

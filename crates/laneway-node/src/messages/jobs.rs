@@ -5,6 +5,7 @@ pub(crate) mod context;
 pub(crate) mod delete;
 mod dormant;
 pub(super) mod errors;
+pub(crate) mod failures;
 pub(crate) mod find;
 pub(crate) mod list;
 pub(crate) mod names;

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::messages::{Age, Position};
+use laneway_raft::FeatureLevel;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::header::Header;
-use super::peek_scan::{Scan, SortKey};
+use super::peek_scan::{Scan, ScanStuck, SortKey};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
     BATCH_MESSAGES_MAX, Error, ErrorCode, Message, MessageState, Messages, Page, PageRequest, PeekedMessage,
@@ -21,6 +22,14 @@ use crate::api::RequestError;
 use crate::routing::AtLeader;
 
 const PEEKS_PER_SECOND_MAX: u32 = 10;
+
+/// Which messages to list.
+#[derive(Clone, Copy, Debug)]
+pub enum PeekFilter {
+    State(Option<MessageState>),
+    /// Those that have failed or timed out, in the order of their first receives.
+    Stuck,
+}
 
 impl Messages {
     /// Lists messages, oldest first. Large messages make a page shorter than its limit.
@@ -32,7 +41,8 @@ impl Messages {
         state: Option<MessageState>,
         page: &PageRequest,
     ) -> Result<Page<PeekedMessage>, Error> {
-        let Page { items, next_cursor } = self.show_page(self.peek_stored(queue, state, page).await?.1);
+        let Page { items, next_cursor } =
+            self.show_page(self.peek_stored(queue, PeekFilter::State(state), page).await?.1);
         Ok(Page {
             items: items.into_iter().map(|(_, message)| message).collect(),
             next_cursor,
@@ -55,7 +65,7 @@ impl Messages {
     pub(super) async fn peek_stored(
         &self,
         queue: &QueueRef,
-        state: Option<MessageState>,
+        filter: PeekFilter,
         page: &PageRequest,
     ) -> Result<(Arc<Queue>, Page<(Receipt, PeekedMessage)>), Error> {
         let after = page_start(page)?;
@@ -68,7 +78,7 @@ impl Messages {
             let text = format!("a queue can be peeked {PEEKS_PER_SECOND_MAX} times per second");
             return Err(Error::new(ErrorCode::RateLimited, text));
         }
-        let page = self.scan(&queue, state, after, page.limit as usize).await?;
+        let page = self.scan(&queue, filter, after, page.limit as usize).await?;
         Ok((queue, page))
     }
 
@@ -80,27 +90,38 @@ impl Messages {
         state: Option<MessageState>,
         page: &PageRequest,
     ) -> Result<Page<(Receipt, PeekedMessage)>, Error> {
-        let page = self.scan(queue, state, page_start(page)?, page.limit as usize);
+        let page = self.scan(
+            queue,
+            PeekFilter::State(state),
+            page_start(page)?,
+            page.limit as usize,
+        );
         Ok(self.show_page(page.await?))
     }
 
     async fn scan(
         &self,
         queue: &Queue,
-        state: Option<MessageState>,
+        filter: PeekFilter,
         after: SortKey,
         limit: usize,
     ) -> Result<Page<(Receipt, PeekedMessage)>, Error> {
         let router = &self.router;
         let bytes_max = (BATCH_BYTES_MAX / router.partition_ids().len()) as u64;
-        let parts = Box::pin(router.ask_all(Scan {
+        let scan = |state| Scan {
             queue: queue.queue_id(),
             after,
             state,
             limit,
             bytes_max,
-        }))
-        .await?;
+        };
+        let parts = match filter {
+            PeekFilter::State(state) => Box::pin(router.ask_all(scan(state))).await?,
+            PeekFilter::Stuck => {
+                Box::pin(router.require_level(FeatureLevel::RELEASE_0_8, "listing stuck messages")).await?;
+                Box::pin(router.ask_all(ScanStuck(scan(None)))).await?
+            }
+        };
         // Past the earliest place where a partition stopped, the merged order could have holes.
         let mut end = parts.iter().filter_map(|part| part.stopped_at).min();
         let mut messages: Vec<_> = parts.into_iter().flat_map(|part| part.messages).collect();

@@ -43,6 +43,10 @@ pub(crate) struct Scan {
     pub(super) bytes_max: u64,
 }
 
+/// A [`Scan`] of the stuck messages alone, in any state. Needs feature level 8.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ScanStuck(pub(super) Scan);
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Scanned {
     pub(super) messages: Vec<(SortKey, (Receipt, PeekedMessage))>,
@@ -86,7 +90,27 @@ impl AtLeader for Scan {
     const WRITES: bool = false;
     type Answer = Scanned;
 
-    async fn run(mut self, replicas: &Replicas, group: PartitionId) -> Result<Scanned, RequestError> {
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Scanned, RequestError> {
+        self.read_page(replicas, group, false).await
+    }
+}
+
+impl AtLeader for ScanStuck {
+    const WRITES: bool = false;
+    type Answer = Scanned;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Scanned, RequestError> {
+        self.0.read_page(replicas, group, true).await
+    }
+}
+
+impl Scan {
+    async fn read_page(
+        mut self,
+        replicas: &Replicas,
+        group: PartitionId,
+        only_stuck: bool,
+    ) -> Result<Scanned, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
         let times = leader.query(move |tables, now| {
@@ -110,7 +134,7 @@ impl AtLeader for Scan {
             },
             Position::MIN,
         ));
-        let oldest = self.find_oldest(&leader).await?;
+        let oldest = self.find_oldest(&leader, only_stuck).await?;
         let positions = oldest
             .keys()
             .take(self.limit)
@@ -147,18 +171,23 @@ impl AtLeader for Scan {
             stopped_at,
         })
     }
-}
 
-impl Scan {
-    async fn find_oldest(self, leader: &Leader<'_>) -> Result<Oldest, RequestError> {
-        let moved = leader.query(move |tables, _| {
-            let moved = tables.peek_moved(self.queue, self.after, self.state, self.limit + 1);
-            moved
+    async fn find_oldest(self, leader: &Leader<'_>, only_stuck: bool) -> Result<Oldest, RequestError> {
+        let indexed = leader.query(move |tables, _| {
+            let found = if only_stuck {
+                tables.peek_stuck(self.queue, self.after, self.limit + 1)
+            } else {
+                tables.peek_moved(self.queue, self.after, self.state, self.limit + 1)
+            };
+            found
                 .into_iter()
                 .map(|(key, message)| (key, Candidate::of(message)))
                 .collect()
         });
-        let mut oldest: Oldest = moved.await?;
+        let mut oldest: Oldest = indexed.await?;
+        if only_stuck {
+            return Ok(oldest);
+        }
         let mut cursor = None;
         loop {
             let horizon = oldest.keys().nth(self.limit).map(|(age, _)| age.since);

@@ -1,5 +1,5 @@
-//! Counts the messages that were sent and acknowledged through this node: in all, and for each queue over the
-//! last hour.
+//! Counts the messages that were sent and acknowledged through this node: in all, and for each queue until
+//! the rollups take the counts.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use super::{Messages, QueueRef};
 
 pub(crate) const INTERVAL_US: u64 = 30_000_000;
-const INTERVALS_MAX: usize = 124;
+const INTERVALS_MAX: usize = 4;
 
-/// Queues in one interval. With [`INTERVALS_MAX`], it bounds the counts to about 6 MB.
+/// Queues in one interval.
 const QUEUES_MAX: usize = 1_000;
 
 /// An interval's number since 1970, and the messages sent and acknowledged in it.
@@ -30,13 +30,8 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    pub(crate) fn of(&self, queues: &[QueueId]) -> Vec<IntervalCount> {
-        let mut found = Vec::new();
-        for (interval, counts) in &*self.intervals.lock() {
-            let counts = queues.iter().filter_map(|queue| counts.get(queue));
-            found.extend(counts.map(|(sent, acknowledged)| (*interval, *sent, *acknowledged)));
-        }
-        found
+    pub(super) fn take(&self) -> BTreeMap<u64, CountsByQueue> {
+        std::mem::take(&mut self.intervals.lock())
     }
 }
 

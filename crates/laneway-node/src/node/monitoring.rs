@@ -86,6 +86,10 @@ impl Node {
     }
 
     pub(super) async fn keep_queue_history(self) {
-        self.inner.inspector.keep_history(self.background()).await;
+        let inspector = &self.inner.inspector;
+        tokio::join!(
+            inspector.backfill_history(),
+            inspector.keep_history(self.background())
+        );
     }
 }

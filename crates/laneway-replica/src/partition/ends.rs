@@ -1,5 +1,5 @@
 //! Wakes the requests that wait for a job or workflow to end, or for a KV key to change, on followers as well
-//! as on the leader. The leader also notes the jobs that end, for the node's figures.
+//! as on the leader. The leader also notes the jobs that end and the attempts that fail, for the node's figures.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,15 @@ use xxhash_rust::xxh3::xxh3_128;
 /// second.
 const NOTES_MAX: usize = 65_536;
 
+/// Further failures are noted without their errors.
+const ERRORS_MAX: usize = 1_024;
+
 #[derive(Debug, Default)]
 pub struct Ends {
     /// A signal for each id that a request waits for.
     signals: Mutex<BTreeMap<u128, watch::Sender<()>>>,
     notes: Mutex<Vec<EndedJob>>,
+    failures: Mutex<Vec<FailedAttempt>>,
 }
 
 #[doc(hidden)]
@@ -30,6 +34,14 @@ pub struct EndedJob {
     pub state: JobState,
     /// How long it waited, and how long its last attempt ran, if it had one.
     pub times_us: Option<(u64, u64)>,
+}
+
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct FailedAttempt {
+    pub queue: QueueId,
+    pub name: Box<str>,
+    pub error: Option<Box<str>>,
 }
 
 /// One request's interest in an id.
@@ -77,6 +89,25 @@ impl Ends {
                 times_us: details.and_then(|it| Some((it.waited_us, it.attempts.last()?.duration_us()?))),
             });
         }
+    }
+
+    pub(super) fn note_failure(&self, tables: &MessageTables, id: u128, error: Box<str>) {
+        let mut failures = self.failures.lock();
+        if let Some(record) = tables.stored_job(JobId(id))
+            && failures.len() < NOTES_MAX
+        {
+            let error = (failures.len() < ERRORS_MAX).then_some(error);
+            failures.push(FailedAttempt {
+                queue: record.queue,
+                name: record.name().into(),
+                error,
+            });
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn take_failures(&self) -> Vec<FailedAttempt> {
+        std::mem::take(&mut self.failures.lock())
     }
 
     #[doc(hidden)]

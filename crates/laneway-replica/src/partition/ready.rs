@@ -182,6 +182,10 @@ impl Running {
                 if self.driver.is_serving() {
                     self.handle.ends.note(self.machine.messages(), id);
                 }
+            } else if let Effect::AttemptFailed(id, error) = effect {
+                if self.driver.is_serving() {
+                    self.handle.ends.note_failure(self.machine.messages(), id, error);
+                }
             } else if let Effect::DormantReady { queue, group } = effect {
                 self.publish_watched_lanes(queue, &group);
                 self.ready.raised.insert(group_key(queue, &group));

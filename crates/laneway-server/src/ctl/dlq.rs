@@ -1,6 +1,7 @@
 //! `laneway ctl dlq`: dead letters.
 
 mod bulk;
+mod groups;
 mod letters;
 mod list;
 
@@ -12,6 +13,7 @@ use laneway_client::wire::{DeleteDeadLettersResponse, PurgeDeadLettersResponse, 
 use laneway_client::{Client, DeadLetter};
 
 use self::bulk::{BulkArgs, Target, TaskRef};
+use self::groups::GroupsArgs;
 use self::list::ListArgs;
 use laneway_node::FeatureLevel;
 
@@ -24,6 +26,8 @@ use super::terminal::Exit;
 pub(super) enum DlqCommand {
     /// List dead letters, newest first: those of lane queues, then those of message queues and realms.
     List(ListArgs),
+    /// Group dead letters by error, ignoring ids and numbers, largest group first.
+    Groups(GroupsArgs),
     /// Show one dead letter, with its last failures and stack trace.
     Show {
         /// An id from `dlq list` or the console, or the message's id.
@@ -122,7 +126,7 @@ impl DlqCommand {
     pub(super) fn changes(&self) -> bool {
         !matches!(
             self,
-            Self::List(_) | Self::Show { .. } | Self::Tasks { .. } | Self::Wait(_)
+            Self::List(_) | Self::Groups(_) | Self::Show { .. } | Self::Tasks { .. } | Self::Wait(_)
         )
     }
 
@@ -181,6 +185,7 @@ impl DlqCommand {
             Self::Wait(which) => which.wait(client, json).await,
             Self::Cancel(which) => which.cancel(client, json).await,
             Self::List(args) => args.run(client, json).await,
+            Self::Groups(args) => args.run(client, json).await,
             Self::Show { id, from } => {
                 letters::find(client, from.as_deref(), id)
                     .await?

@@ -14,7 +14,7 @@ use laneway_client::{Client, ClientError};
 use serde_json::value::RawValue;
 
 use self::delete::{DeleteArgs, Kind};
-use self::list::{ListArgs, name_table, seconds};
+use self::list::{ListArgs, seconds};
 use super::facts::add_facts;
 use super::retry::{POLL_INTERVAL, random_id, retrying};
 use super::table::Table;
@@ -28,8 +28,13 @@ const LONG_POLL: Duration = Duration::from_secs(20);
 pub(super) enum JobCommand {
     /// List jobs, newest first.
     List(ListArgs),
-    /// Show the counts and times of the jobs that ended in the last hour, by name.
-    Names { queue: String },
+    /// Show the counts, times and errors of the last hour's jobs, by name.
+    Names {
+        queue: String,
+        /// Show the last day.
+        #[arg(long)]
+        day: bool,
+    },
     /// Show a job's state, arguments, attempts, result and error.
     #[command(alias = "show")]
     Get { id: String },
@@ -151,7 +156,7 @@ impl JobCommand {
                 });
             }
             Self::List(args) => return args.run(client, json).await,
-            Self::Names { queue } => return shown(json, &client.job_names(queue).await?, name_table),
+            Self::Names { queue, day } => return list::names(client, queue, *day, json).await,
             Self::Delete { id: Some(id), .. } => return delete::one_job(id, client, json, yes).await,
             Self::Delete { filter, .. } => return filter.run(Kind::Jobs, client, json, yes).await,
             Self::Wait(args) => {

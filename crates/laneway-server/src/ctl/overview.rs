@@ -8,8 +8,8 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use laneway_client::Client;
 use laneway_client::wire::inspect::{
-    FullNode, LargeHistory, OverviewReport, QueueHistory, RealmSubscription, RetentionWarning, Unsettled,
-    WorkflowWarning,
+    FullNode, HistoryGap, LargeHistory, OverviewReport, QueueHistory, RealmSubscription, RetentionWarning,
+    Unsettled, WorkflowWarning,
 };
 use laneway_client::wire::queues::PausedGroup;
 
@@ -30,6 +30,9 @@ enum OverviewCommand {
         /// Needed only if several kinds of queue have this name.
         #[arg(long, value_parser = KINDS, ignore_case = true)]
         kind: Option<String>,
+        /// Show the last day, in steps of 15 minutes before the last hour.
+        #[arg(long)]
+        day: bool,
     },
     /// List the durable subscriptions of a tyo-mq realm.
     Subscriptions { realm: String },
@@ -47,11 +50,14 @@ impl OverviewArgs {
                 }
                 shown(json, &overview, summary)
             }
-            Some(OverviewCommand::History { queue, kind }) => shown(
-                json,
-                &client.queue_history(kind.as_deref(), queue).await?,
-                history,
-            ),
+            Some(OverviewCommand::History { queue, kind, day }) => {
+                let found = if *day {
+                    client.queue_history_of_day(kind.as_deref(), queue).await?
+                } else {
+                    client.queue_history(kind.as_deref(), queue).await?
+                };
+                shown(json, &found, history)
+            }
             Some(OverviewCommand::Subscriptions { realm }) => {
                 shown(json, &client.realm_subscriptions(realm).await?, |all| {
                     subscriptions(all)
@@ -79,6 +85,13 @@ fn summary(overview: &OverviewReport) -> String {
     totals.extend(overview.retention_warnings.iter().map(retention_warning));
     totals.extend(overview.workflow_warnings.iter().map(workflow_warning));
     totals.extend(overview.paused_groups.iter().map(paused_group));
+    for job in &overview.failing_jobs {
+        let _ = write!(
+            totals,
+            "\njob {:?} of queue {:?} has {} recent failed attempts: see laneway ctl job names",
+            job.name, job.queue, job.failed_attempts
+        );
+    }
     for name in &overview.twins {
         let _ = write!(
             totals,
@@ -110,6 +123,7 @@ fn summary(overview: &OverviewReport) -> String {
             && overview.full_queues.is_empty()
             && overview.retry_only_queues.is_empty()
             && overview.large_histories.is_empty()
+            && overview.failing_jobs.is_empty()
             && overview.retention_warnings.is_empty()
         {
             "no queue needs attention\n"
@@ -240,7 +254,12 @@ fn history(history: &QueueHistory) -> String {
             if point.partial { "no" } else { "yes" }.to_owned(),
         ]);
     }
-    table.to_string()
+    table.to_string() + &gap_lines(&history.gaps)
+}
+
+pub(super) fn gap_lines(gaps: &[HistoryGap]) -> String {
+    let line = |gap: &HistoryGap| format!("figures are missing from {} to {}\n", gap.from, gap.to);
+    gaps.iter().map(line).collect()
 }
 
 fn subscriptions(all: &[RealmSubscription]) -> String {

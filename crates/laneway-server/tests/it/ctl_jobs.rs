@@ -88,6 +88,34 @@ fn message_is_shown_and_replayed_by_its_id() {
 }
 
 #[test]
+fn errors_that_differ_by_an_id_are_counted_listed_and_discarded_together() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create dead");
+    ctl.ok("queue create q --dlq dead --max-receives 1");
+    for error in ["lost/17", "lost/2b", "refused"] {
+        ctl.ok("queue send q x --keep 1h");
+        let receipt = ctl.json("queue receive q")["messages"][0]["receipt"].take();
+        ctl.ok(&format!(
+            "queue nack q {} --error {error}",
+            receipt.as_str().unwrap()
+        ));
+    }
+    let page = eventually(|| Some(ctl.json("dlq groups")).filter(|page| page["deadLetters"] == 3));
+    for line in ["dlq groups --queue dead", "job names q", "job names q --day"] {
+        assert!(ctl.ok(line).contains("lost/*"), "{line}");
+    }
+    assert!(ctl.ok("overview history q --day").contains("figures are missing"));
+    let group = format!(
+        "--queue q --error-group {}",
+        page["groups"][0]["id"].as_str().unwrap()
+    );
+    let listed = ctl.json(&format!("dlq list {group}"));
+    assert_eq!(listed["messages"].as_array().unwrap().len(), 2);
+    ctl.ok(&format!("--yes dlq discard {group}"));
+    assert_eq!(ctl.json("dlq groups")["groups"], json!([page["groups"][1]]));
+}
+
+#[test]
 fn limits_change_one_at_a_time() {
     let ctl = Ctl::start();
     ctl.ok("queue create q --rate 5/10m --key-max-in-flight 2");

@@ -109,11 +109,17 @@ pub struct OverviewReport {
     /// permission to peek at every queue. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workflow_warnings: Vec<WorkflowWarning>,
+    /// Up to ten job names that are failing, the most failed attempts first. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_jobs: Vec<FailingJob>,
     /// The five largest backlogs.
     pub busiest: Vec<QueueReport>,
-    /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor
+    /// The totals of the window, oldest first, except while partitions were down. Needs the monitor
     /// permission.
     pub timeline: Vec<TimelinePoint>,
+    /// With `window`, the times that the timeline lacks. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<HistoryGap>,
     /// The nodes whose memory for stored state is full. Needs the monitor permission. Absent if there are
     /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -139,6 +145,28 @@ pub struct OverviewReport {
     /// The archive's status. Needs the monitor permission. Absent if no archive is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
+}
+
+/// A job name of which, in the last 10 to 15 minutes, at least five attempts and one in a hundred failed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct FailingJob {
+    pub queue: String,
+    /// Empty for jobs without a name.
+    pub name: String,
+    /// In that time.
+    pub failed_attempts: u64,
+    /// Their most frequent error. Null without the permission to peek.
+    pub error: Option<String>,
+}
+
+/// A span of time whose figures are missing or too low. Both ends are in RFC 3339.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct HistoryGap {
+    pub from: String,
+    pub to: String,
 }
 
 /// A workflow that its timeout will cancel soon, or has cancelled.
@@ -238,19 +266,27 @@ pub struct GroupReports {
     pub groups: Vec<GroupReport>,
 }
 
-/// The last hour of a queue or realm.
+/// The last hour or day of a queue or realm.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct QueueHistory {
-    /// Oldest first, about 30 seconds apart. The last one is of now.
+    /// Oldest first, about 30 seconds apart in the last hour and 15 minutes before it. The last one is of
+    /// now.
     pub points: Vec<HistoryPoint>,
     /// Oldest first. Empty for a lane queue, and below feature level 5.
     #[serde(default)]
     pub throughput: Vec<QueueRates>,
+    /// With `window`, the times that the points or rates lack. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<HistoryGap>,
+    /// With `window`, the nodes that did not respond, whose latest traffic is left out. Absent if there are
+    /// none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<u16>,
 }
 
-/// A queue's rates since the previous point. They lack the share of a node that is down or has restarted.
+/// A queue's rates since the previous point.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]

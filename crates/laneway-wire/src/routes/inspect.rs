@@ -19,6 +19,12 @@ const ONE_KIND: Parameter = ("kind", Text, "Required. lane, message or realm.");
 const ONE_QUEUE: Parameter = ("queue", Text, "Required. Exact name of the queue or realm.");
 const SEARCH: Parameter = ("search", Text, "Text to find, in any letter case.");
 const GROUP: Parameter = ("group", Text, "Id of an error group.");
+const GROUP_BY: Parameter = (
+    "groupBy",
+    Text,
+    "error, or pattern to ignore the ids and numbers in errors. Default: error.",
+);
+pub(super) const WINDOW: Parameter = ("window", Text, "hour or day. Default: hour.");
 const OFFSET: Parameter = ("offset", Number, "Number of rows to skip.");
 const SORT: Parameter = (
     "sort",
@@ -35,14 +41,14 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
     get "/v1/routing" => inspect::routing::get, Routing, "routing",
         doc("Get the slot table and the leaders, as this node knows them").query(&[ROUTED_KIND, QUEUE]).json::<Routing>();
     get "/v1/overview" => inspect::overview::overview, QueuesList, "inspect",
-        doc("Get totals, recent rates and the queues that need attention").json::<OverviewReport>();
+        doc("Get totals, recent rates and the queues that need attention").query(&[WINDOW]).json::<OverviewReport>();
     get "/v1/overview/queues" => inspect::overview::queues, QueuesList, "inspect",
         doc("Search queues of every kind by name")
             .query(&[KIND, QUEUE, SEARCH, ATTENTION, SORT, LIMIT, OFFSET]).json::<QueueReports>();
     get "/v1/overview/groups" => inspect::overview::groups, QueuesList, "inspect",
         doc("List the consumer groups of one lane queue").query(&[ONE_QUEUE, LIMIT, OFFSET]).json::<GroupReports>();
     get "/v1/overview/history" => inspect::history::queue, QueuesList, "inspect",
-        doc("Get the last hour of one queue or realm").query(&[KIND, ONE_QUEUE]).json::<QueueHistory>();
+        doc("Get the last hour or day of one queue or realm").query(&[KIND, ONE_QUEUE, WINDOW]).json::<QueueHistory>();
     get "/v1/overview/subscriptions" => inspect::realms::subscriptions, QueuesList, "inspect",
         doc("List the durable subscriptions of one realm").query(&[ONE_QUEUE, LIMIT, OFFSET]).json::<RealmSubscriptions>();
     get "/v1/overview/workers" => inspect::workers::list, QueuesList, "inspect",
@@ -57,7 +63,7 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
 
     get "/v1/dead-letters" => inspect::dead_letters::groups, QueuesList, "dead_letters",
         doc("Group dead letters of every kind by error")
-            .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, OFFSET]).json::<ErrorGroups>();
+            .query(&[KIND, QUEUE, SEARCH, GROUP, GROUP_BY, LIMIT, OFFSET]).json::<ErrorGroups>();
     get "/v1/dead-letters/messages" => inspect::dead_letters::list, Peek, "dead_letters",
         doc("List the dead letters of one queue or realm")
             .query(&[ONE_KIND, ONE_QUEUE, SEARCH, GROUP, LIMIT, CURSOR]).json::<LetterDetailsPage>();

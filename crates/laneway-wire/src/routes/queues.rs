@@ -16,6 +16,11 @@ pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Defa
 pub(super) const CURSOR: Parameter = ("cursor", Text, "nextCursor of the previous page.");
 const STATE: Parameter = ("state", Text, "Filter by state: visible, inFlight or delayed.");
 const GROUP: Parameter = ("groupId", Text, "Only this group, even if it has no messages.");
+const STUCK: Parameter = (
+    "stuck",
+    Boolean,
+    "Only messages that have failed or timed out, in the order of their first receives. Excludes state.",
+);
 const PURGE: &[Parameter] = &[
     (
         "onlyWaiting",
@@ -60,7 +65,7 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
     post "/v1/queues/{id}/messages" => queues::message::send, Send, "send",
         doc("Send messages").body::<JobBatch>().created::<JobBatchResponse>();
     get "/v1/queues/{id}/messages" => queues::message::peek, Peek, "peek",
-        doc("List messages without receiving them").query(&[LIMIT, CURSOR, STATE]).json::<PeekedJobPage>();
+        doc("List messages without receiving them").query(&[LIMIT, CURSOR, STATE, STUCK]).json::<PeekedJobPage>();
     get "/v1/queues/{id}/messages/{message}" => inspect::lookup::in_queue, Peek, "peek",
         doc("Find a message by its id, also in the dead-letter queue").json::<FoundMessage>();
     delete "/v1/queues/{id}/messages/{message}" => queues::message::cancel, Send, "send",

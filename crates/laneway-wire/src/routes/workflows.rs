@@ -1,6 +1,7 @@
 //! Routes of jobs and workflows. Their handlers check the permission on every queue involved.
 
 use super::Kind::{Boolean, Number, Text};
+use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
@@ -60,7 +61,7 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
     get "/v1/jobs" => workflows::list::jobs, Peek, "jobs",
         doc("List jobs, newest first, without their values").query(JOB_FILTERS).json::<JobPage>();
     get "/v1/queues/{id}/job-names" => workflows::list::names, QueuesList, "jobs",
-        doc("Get the counts and times of the last hour's jobs, by name").json::<JobNames>();
+        doc("Get the counts, times and errors of the last hour's or day's jobs, by name").query(&[WINDOW]).json::<JobNames>();
     delete "/v1/jobs/{id}" => workflows::job::delete, Purge, "jobs",
         doc("Delete a finished job that is in no workflow");
     delete "/v1/jobs" => workflows::delete::jobs, Purge, "jobs",

@@ -22,7 +22,7 @@ pub struct MessageView<'a> {
 }
 
 impl<'a> MessageView<'a> {
-    fn of(lane: LaneId, record: &'a Delivery) -> Self {
+    pub(super) fn of(lane: LaneId, record: &'a Delivery) -> Self {
         Self {
             position: Position {
                 lane,

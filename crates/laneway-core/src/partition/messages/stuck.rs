@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::index::rekey;
 use super::memory::DELIVERY_BYTES;
 use super::{MessageTables, MessageView};
-use crate::ids::{LaneId, QueueId};
+use crate::ids::{LaneId, Offset, QueueId};
 use crate::memory::{ROW_BYTES, content_bytes, count};
-use crate::messages::{Delivery, DeliveryState, Position};
+use crate::messages::{Age, Delivery, DeliveryState, Position};
 use crate::partition::ranking::{StuckHeads, StuckRanking};
 use crate::time::WallTime;
 
@@ -107,6 +107,40 @@ impl MessageTables {
                 .chain(oldest)
                 .filter_map(move |lane| Some((self.lanes[&lane].oldest, self.head_of(lane)?)))
         })
+    }
+
+    /// The first `limit` stuck messages after a sort key, in the order of their first receives.
+    #[doc(hidden)]
+    pub fn peek_stuck(
+        &self,
+        queue: QueueId,
+        after: (Age, Position),
+        limit: usize,
+    ) -> BTreeMap<(Age, Position), MessageView<'_>> {
+        let key = |since, position| {
+            (
+                Age {
+                    since,
+                    rank: Offset(0),
+                },
+                position,
+            )
+        };
+        let mut found = BTreeMap::new();
+        let index = self.index.queues.get(&queue);
+        for &(earliest, page) in index.into_iter().flat_map(|index| &index.stuck.pages) {
+            if found.len() == limit && found.keys().next_back() < Some(&key(earliest, page)) {
+                break;
+            }
+            for record in self.pages[&page].iter().filter(|record| is_stuck(record)) {
+                let message = MessageView::of(page.lane, record);
+                let key = key(record.first_received, message.position);
+                if key > after && found.insert(key, message).is_none() && found.len() > limit {
+                    found.pop_last();
+                }
+            }
+        }
+        found
     }
 
     /// The unsettled messages of a live FIFO group.

@@ -52,6 +52,7 @@ fn groups_start_where_they_say() {
         Effect::QueueGone { .. }
         | Effect::MessagesReady { .. }
         | Effect::Ended(_)
+        | Effect::AttemptFailed(..)
         | Effect::DormantReady { .. } => panic!(),
     });
     assert_eq!(driver.effects, want);

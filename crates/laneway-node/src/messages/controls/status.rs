@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::api::RequestError;
 use crate::messages::header::Header;
 use crate::messages::leader::Leader;
+use crate::messages::peek::PeekFilter;
 use crate::messages::{
     Error, MessageState, Messages, Page, PageRequest, PeekedMessage, Queue, QueueRef, WallTime,
 };
@@ -227,10 +228,10 @@ impl Messages {
     pub async fn peek_controls(
         &self,
         queue: &QueueRef,
-        state: Option<MessageState>,
+        filter: PeekFilter,
         page: &PageRequest,
     ) -> Result<Page<(PeekedMessage, ControlView)>, Error> {
-        let (queue, Page { items, next_cursor }) = self.peek_stored(queue, state, page).await?;
+        let (queue, Page { items, next_cursor }) = self.peek_stored(queue, filter, page).await?;
         let items = items
             .into_iter()
             .map(|(receipt, peeked)| (receipt.position, peeked));

@@ -1,29 +1,24 @@
-//! Figures of the jobs that ended, by queue and name.
-//!
-//! This is soft state: each node counts in the partitions that it leads, and forgets when it restarts.
+//! Counts the jobs that end and the attempts that fail, by queue and name, in the partitions that this node
+//! leads. The totals are for the metrics, and what is new goes to the rollups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::QueueId;
 use laneway_core::internal::jobs::JobState;
-use laneway_raft::FeatureLevel;
+use laneway_core::time::WallTime;
 use laneway_replica::partition::PartitionHandle;
-use laneway_replica::partition::ends::EndedJob;
-use laneway_storage::codec;
+use laneway_replica::partition::ends::{EndedJob, FailedAttempt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::records::Response;
+use super::failures::Failures;
 use crate::Histogram;
 use crate::messages::{Messages, Queue};
-use crate::routing::Verb;
-use crate::routing::join::join_all;
 
-pub const WINDOW_SECONDS: u64 = 3_600;
-const PERIOD_SECONDS: u64 = 300;
+/// After this time without a count, a name may lose its place.
+const IDLE_SECONDS: u64 = 3_600;
 
 /// The outcomes that are counted, in the order of [`Tally::counts`].
 pub const OUTCOMES: [JobState; 4] = [
@@ -43,8 +38,6 @@ const OTHER: &str = "other";
 const BOUNDS_MS: [u64; 12] = [
     5, 25, 100, 250, 1_000, 2_500, 10_000, 30_000, 120_000, 600_000, 1_800_000, 7_200_000,
 ];
-
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often each time occurred, in microseconds rounded to three leading bits. Nodes exchange it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -85,7 +78,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.counts
             .iter_mut()
             .zip(other.counts)
@@ -95,7 +88,19 @@ impl Tally {
     }
 }
 
-type ByName = BTreeMap<String, Tally>;
+/// What the jobs of one name did in some span of time. Nodes exchange it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NameCounts {
+    pub ended: Tally,
+    pub failures: Failures,
+}
+
+impl NameCounts {
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.ended.merge(&other.ended);
+        self.failures.merge(other.failures);
+    }
+}
 
 /// The jobs of one name that this process has counted.
 #[derive(Clone, Debug)]
@@ -103,25 +108,24 @@ pub struct JobTotals {
     pub queue: Arc<Queue>,
     pub name: String,
     pub counts: [u64; 4],
+    pub failed_attempts: u64,
     pub durations: Histogram,
 }
 
 #[derive(Debug, Default)]
 struct Series {
     counts: [u64; 4],
+    failed_attempts: u64,
     durations: [u64; BOUNDS_MS.len() + 1],
     duration_sum: Duration,
-    /// By the second in which each began.
-    periods: BTreeMap<u64, Tally>,
-}
-
-fn is_recent(period: u64, second: u64) -> bool {
-    second < period + WINDOW_SECONDS
+    counted: WallTime,
+    /// What the rollups do not have yet.
+    new: Option<NameCounts>,
 }
 
 impl Series {
-    fn add(&mut self, outcome: usize, times_us: Option<(u64, u64)>, second: u64) {
-        let tally = self.periods.entry(second - second % PERIOD_SECONDS).or_default();
+    fn add(&mut self, outcome: usize, times_us: Option<(u64, u64)>) {
+        let tally = &mut self.new.get_or_insert_default().ended;
         tally.counts[outcome] += 1;
         self.counts[outcome] += 1;
         if let Some((waited, ran)) = times_us {
@@ -133,6 +137,13 @@ impl Series {
     }
 }
 
+/// What happened in one queue.
+#[derive(Default)]
+struct Notes {
+    ended: Vec<EndedJob>,
+    failed: Vec<FailedAttempt>,
+}
+
 fn share(projects: usize) -> usize {
     (NODE_NAMES_MAX / projects.max(1)).clamp(1, PROJECT_NAMES_MAX)
 }
@@ -141,12 +152,9 @@ fn share(projects: usize) -> usize {
 struct Project(BTreeMap<(QueueId, Box<str>), Series>);
 
 impl Project {
-    /// Forgets old periods. An idle name keeps its counters unless its room is needed.
-    fn prune(&mut self, needs_room: bool, second: u64) {
-        self.0.retain(|_, series| {
-            series.periods.retain(|period, _| is_recent(*period, second));
-            !(needs_room && series.periods.is_empty())
-        });
+    fn drop_idle(&mut self, now: WallTime) {
+        self.0
+            .retain(|_, series| now < series.counted.plus_seconds(IDLE_SECONDS));
     }
 
     fn shrink_to(&mut self, share: usize) {
@@ -158,19 +166,36 @@ impl Project {
         });
     }
 
-    fn add(&mut self, jobs: Vec<EndedJob>, share: usize, second: u64) {
-        self.prune(self.0.len() >= share, second);
-        for job in jobs {
-            let mut key = (job.queue, job.name);
-            if self.0.len() >= share && !self.0.contains_key(&key) {
-                key.1 = OTHER.into();
-            }
+    fn add(&mut self, notes: Notes, share: usize, now: WallTime) {
+        if self.0.len() >= share {
+            self.drop_idle(now);
+        }
+        for job in notes.ended {
             if let Some(outcome) = OUTCOMES.iter().position(|state| *state == job.state)
-                && (self.0.len() < 2 * share || self.0.contains_key(&key))
+                && let Some(series) = self.series((job.queue, job.name), share, now)
             {
-                self.0.entry(key).or_default().add(outcome, job.times_us, second);
+                series.add(outcome, job.times_us);
             }
         }
+        for attempt in notes.failed {
+            if let Some(series) = self.series((attempt.queue, attempt.name), share, now) {
+                series.failed_attempts += 1;
+                let failures = &mut series.new.get_or_insert_default().failures;
+                failures.add(attempt.error.as_deref(), now);
+            }
+        }
+    }
+
+    fn series(&mut self, mut key: (QueueId, Box<str>), share: usize, now: WallTime) -> Option<&mut Series> {
+        if self.0.len() >= share && !self.0.contains_key(&key) {
+            key.1 = OTHER.into();
+        }
+        if self.0.len() >= 2 * share && !self.0.contains_key(&key) {
+            return None;
+        }
+        let series = self.0.entry(key).or_default();
+        series.counted = now;
+        Some(series)
     }
 }
 
@@ -178,12 +203,12 @@ impl Project {
 pub(crate) struct Names(Mutex<BTreeMap<String, Project>>);
 
 impl Names {
-    fn add(&self, project: &str, jobs: Vec<EndedJob>, second: u64) {
+    fn add(&self, project: &str, notes: Notes, now: WallTime) {
         let mut all = self.0.lock();
         let is_new = !all.contains_key(project);
         if is_new && share(all.len() + 1) < PROJECT_NAMES_MAX {
             all.retain(|_, other| {
-                other.prune(true, second);
+                other.drop_idle(now);
                 !other.0.is_empty()
             });
         }
@@ -191,65 +216,19 @@ impl Names {
         if is_new {
             all.values_mut().for_each(|other| other.shrink_to(share));
         }
-        all.entry(project.to_owned())
-            .or_default()
-            .add(jobs, share, second);
+        all.entry(project.to_owned()).or_default().add(notes, share, now);
     }
 
-    fn of_queue(&self, queue: QueueId, second: u64) -> ByName {
-        let mut found = ByName::new();
-        let projects = self.0.lock();
-        let all = projects.values().flat_map(|project| &project.0);
-        for ((_, name), series) in all.filter(|((id, _), _)| *id == queue) {
-            for (_, tally) in series
-                .periods
-                .iter()
-                .filter(|(period, _)| is_recent(**period, second))
-            {
-                found.entry(name.to_string()).or_default().merge(tally);
-            }
-        }
-        found
+    fn take_new(&self) -> Vec<(QueueId, String, NameCounts)> {
+        let mut projects = self.0.lock();
+        let all = projects.values_mut().flat_map(|project| &mut project.0);
+        all.filter_map(|((queue, name), series)| series.new.take().map(|new| (*queue, name.to_string(), new)))
+            .collect()
     }
 }
 
-/// Asks a node for its share of a queue's figures. Needs feature level 5.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReadNames(QueueId);
-
 #[doc(hidden)]
 impl Messages {
-    /// The jobs that ended within [`WINDOW_SECONDS`], and the nodes that did not respond.
-    pub fn job_names(&self, queue: QueueId) -> Response<'_, (ByName, Vec<u16>)> {
-        Box::pin(async move {
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_5, "the figures of jobs")
-                .await?;
-            let mut all = self.own_job_names(queue);
-            let Some(peers) = &self.router.peers else {
-                return Ok((all, Vec::new()));
-            };
-            let body = ReadNames(queue).to_call();
-            let (responding, mut calls) = (self.router.responding_peers(), Vec::new());
-            for peer in &responding {
-                calls.push(peers.call(*peer, PEER_TIMEOUT, body.clone()));
-            }
-            let mut missing: Vec<_> = peers.nodes().collect();
-            for (response, peer) in join_all(calls).await.into_iter().zip(responding) {
-                if let Some(share) = response
-                    .ok()
-                    .and_then(|bytes| codec::decode::<ByName>(&bytes).ok())
-                {
-                    missing.retain(|node| *node != peer);
-                    for (name, tally) in share {
-                        all.entry(name).or_default().merge(&tally);
-                    }
-                }
-            }
-            Ok((all, missing))
-        })
-    }
-
     /// Of the queues that still exist.
     pub fn job_totals(&self) -> Vec<JobTotals> {
         self.count_all_ends();
@@ -261,6 +240,7 @@ impl Messages {
                 queue: self.catalog(|catalog| catalog.queue(*queue).cloned())?,
                 name: name.to_string(),
                 counts: series.counts,
+                failed_attempts: series.failed_attempts,
                 durations: Histogram {
                     bounds: bounds.into(),
                     counts: series.durations.into(),
@@ -274,13 +254,16 @@ impl Messages {
 
 impl Messages {
     pub(crate) fn count_ends(&self, partition: &PartitionHandle) {
-        let mut by_queue = BTreeMap::<_, Vec<_>>::new();
+        let mut by_queue = BTreeMap::<_, Notes>::new();
         for job in partition.ends.take_notes() {
-            by_queue.entry(job.queue).or_default().push(job);
+            by_queue.entry(job.queue).or_default().ended.push(job);
         }
-        for (id, jobs) in by_queue {
+        for attempt in partition.ends.take_failures() {
+            by_queue.entry(attempt.queue).or_default().failed.push(attempt);
+        }
+        for (id, notes) in by_queue {
             if let Some(queue) = self.catalog(|catalog| catalog.queue(id).cloned()) {
-                self.names.add(&queue.project, jobs, self.now().0 / 1_000_000);
+                self.names.add(&queue.project, notes, self.now());
             }
         }
     }
@@ -295,14 +278,9 @@ impl Messages {
         }
     }
 
-    fn own_job_names(&self, queue: QueueId) -> ByName {
+    pub(crate) fn take_name_counts(&self) -> Vec<(QueueId, String, NameCounts)> {
         self.count_all_ends();
-        self.names.of_queue(queue, self.now().0 / 1_000_000)
-    }
-
-    pub(crate) async fn send_job_names(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let ReadNames(queue) = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.own_job_names(queue)).into()])
+        self.names.take_new()
     }
 }
 
@@ -310,20 +288,31 @@ impl Messages {
 mod tests {
     use super::*;
 
-    fn ended(name: usize, ran_us: u64) -> EndedJob {
-        EndedJob {
-            queue: QueueId(1),
-            name: name.to_string().into(),
-            state: JobState::Failed,
-            times_us: Some((0, ran_us)),
-        }
+    /// Ends a job for each name and time, in the project's one queue. Returns the counts by name.
+    fn end(
+        names: &Names,
+        project: u64,
+        second: u64,
+        jobs: impl IntoIterator<Item = (usize, u64)>,
+    ) -> BTreeMap<String, Tally> {
+        let mut notes = Notes::default();
+        notes
+            .ended
+            .extend(jobs.into_iter().map(|(name, ran_us)| EndedJob {
+                queue: QueueId(project),
+                name: name.to_string().into(),
+                state: JobState::Failed,
+                times_us: Some((0, ran_us)),
+            }));
+        names.add(&project.to_string(), notes, WallTime(0).plus_seconds(second));
+        let new = names.take_new().into_iter();
+        new.map(|(_, name, counts)| (name, counts.ended)).collect()
     }
 
     #[test]
-    fn percentiles_are_close_and_cover_an_hour() {
+    fn percentiles_are_close_and_counts_are_taken_once() {
         let names = Names::default();
-        names.add("a", (1..=100).map(|ms| ended(0, ms * 1000)).collect(), 0);
-        let tally = &names.of_queue(QueueId(1), WINDOW_SECONDS - 1)["0"];
+        let tally = &end(&names, 1, 0, (1..=100).map(|ms| (0, ms * 1000)))["0"];
         assert_eq!(tally.counts, [0, 100, 0, 0]);
         for percent in [50, 95] {
             let found = tally.running.percentile(percent).unwrap();
@@ -332,38 +321,24 @@ mod tests {
                 "{found:?}"
             );
         }
-        assert!(names.of_queue(QueueId(1), WINDOW_SECONDS).is_empty());
+        assert!(names.take_new().is_empty());
     }
 
     #[test]
     fn names_beyond_the_limit_count_as_other_until_some_are_idle() {
         let names = Names::default();
-        names.add(
-            "a",
-            (0..PROJECT_NAMES_MAX + 3).map(|name| ended(name, 1)).collect(),
-            0,
-        );
-        let all = names.of_queue(QueueId(1), 0);
+        let all = end(&names, 1, 0, (0..PROJECT_NAMES_MAX + 3).map(|name| (name, 1)));
         assert_eq!((all.len(), all[OTHER].counts[1]), (PROJECT_NAMES_MAX + 1, 3));
-        names.add("a", vec![ended(999, 1)], WINDOW_SECONDS);
-        assert!(names.of_queue(QueueId(1), WINDOW_SECONDS).keys().eq(["999"]));
+        assert!(end(&names, 1, IDLE_SECONDS, [(999, 1)]).keys().eq(["999"]));
     }
 
     #[test]
     fn every_project_gets_its_share_of_a_bounded_total() {
         let names = Names::default();
-        let fill = |project, second| {
-            let queue = QueueId(project);
-            let jobs = (0..300).map(|name| EndedJob {
-                queue,
-                ..ended(name, 1)
-            });
-            names.add(&project.to_string(), jobs.collect(), second);
-            names.of_queue(queue, second).len() - 1
-        };
+        let fill = |project, second| end(&names, project, second, (0..300).map(|name| (name, 1))).len() - 1;
         let shares: Vec<_> = (1..=10).map(|project| fill(project, 0)).collect();
         assert_eq!(shares, [200, 200, 200, 200, 200, 166, 142, 125, 111, 100]);
         assert!((1..=10).all(|project| fill(project, 0) == 100));
-        assert_eq!(fill(11, WINDOW_SECONDS), 200, "idle projects have no share");
+        assert_eq!(fill(11, IDLE_SECONDS), 200, "idle projects have no share");
     }
 }

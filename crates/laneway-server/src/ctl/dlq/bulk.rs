@@ -26,6 +26,9 @@ pub(crate) struct BulkArgs {
     /// Only if the error contains this text, in any letter case.
     #[arg(long, alias = "filter", value_name = "TEXT")]
     error: Option<String>,
+    /// Only this group from `dlq groups`.
+    #[arg(long, value_name = "ID")]
+    error_group: Option<String>,
     /// Only failures since a time, or an age such as 2h.
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<String>,
@@ -64,6 +67,7 @@ impl BulkArgs {
         request.origin = self.group.clone();
         request.ordering_key = target.lane.map(str::to_owned);
         request.error_contains = self.error.clone();
+        request.error_group = self.error_group.clone();
         (request.from, request.to) = (self.since.clone(), self.until.clone());
         request.max_messages_per_second = self.rate.map(Int);
         request.dry_run = Some(self.dry_run || !yes);

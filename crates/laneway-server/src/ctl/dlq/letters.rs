@@ -101,6 +101,7 @@ impl Holder {
     pub(super) async fn scan(
         &self,
         client: &Client,
+        error_group: Option<&str>,
         read: &mut usize,
         mut visit: impl FnMut(LetterDetails) -> bool,
     ) -> Result<()> {
@@ -110,9 +111,11 @@ impl Holder {
                 *read < LETTERS_READ_MAX,
                 "stopped after reading {LETTERS_READ_MAX} dead letters: name the queue, and use an id from laneway ctl dlq list"
             );
-            let page = client
-                .letters_with_failures(&self.kind, &self.name, cursor.as_deref())
-                .await?;
+            let (kind, name, after) = (&self.kind, &self.name, cursor.as_deref());
+            let page = match error_group {
+                Some(group) => client.letters_of_group(kind, name, group, after).await?,
+                None => client.letters_with_failures(kind, name, after).await?,
+            };
             *read += page.messages.len();
             for one in page.messages {
                 if self
@@ -162,7 +165,7 @@ pub(super) async fn find(client: &Client, queue: Option<&str>, id: &str) -> Resu
             }
             !is_unique
         };
-        holder.scan(client, &mut read, visit).await?;
+        holder.scan(client, None, &mut read, visit).await?;
         if is_unique {
             break;
         }
@@ -217,7 +220,7 @@ impl Found {
             found = (one.letter.id == self.id).then_some(one);
             found.is_none()
         };
-        self.holder.scan(client, &mut 0, visit).await?;
+        self.holder.scan(client, None, &mut 0, visit).await?;
         let found = found.with_context(|| format!("dead letter {} is gone", self.id))?;
         shown(json, &found, |LetterDetails { letter, failures, .. }| {
             let mut text = String::new();

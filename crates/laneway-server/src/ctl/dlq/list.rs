@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use anyhow::{Result, bail, ensure};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use laneway_client::wire::DeadLetterList;
 use laneway_client::wire::failures::LetterDetails;
@@ -47,6 +48,9 @@ pub(crate) struct ListArgs {
     /// Only this lane.
     #[arg(long)]
     lane: Option<String>,
+    /// Only this group from `dlq groups`. The rows are those of --kind all.
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new(), requires = "queue", conflicts_with_all = ["group", "lane", "since", "until"])]
+    error_group: Option<String>,
     /// Only failures since a time, or an age such as 2h.
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<String>,
@@ -73,6 +77,8 @@ struct Row {
 impl ListArgs {
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
         let kinds: &[&str] = match self.kind {
+            None if self.error_group.is_some() => &["lane", "message", "realm"],
+            Some(Kind::Lane) if self.error_group.is_some() => &["lane"],
             None => return self.without_kind(client, json).await,
             Some(Kind::Lane) => return self.only_lanes(client, json).await,
             Some(Kind::Message) => &["message"],
@@ -169,7 +175,9 @@ impl ListArgs {
                 rows.push(Row { kind, queue, details });
                 rows.len() < end
             };
-            holder.scan(client, &mut 0, visit).await?;
+            holder
+                .scan(client, self.error_group.as_deref(), &mut 0, visit)
+                .await?;
             if holders.len() > 1 {
                 // The times are in UTC and of one width, so they sort as text.
                 rows.sort_by(|left, right| {

@@ -6,6 +6,7 @@ use laneway_client::wire::workflows::{JobNames, JobPage, JobState, Percentiles};
 use laneway_client::{Client, JobQuery};
 
 use super::{Paging, more};
+use crate::ctl::overview::gap_lines;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
 
@@ -57,7 +58,16 @@ fn job_table(page: &JobPage) -> String {
     table.to_string() + &more(page.next_cursor.as_deref())
 }
 
-pub(super) fn name_table(all: &JobNames) -> String {
+pub(super) async fn names(client: &Client, queue: &str, day: bool, json: bool) -> Result<String> {
+    let names = if day {
+        client.job_names_of_day(queue).await?
+    } else {
+        client.job_names(queue).await?
+    };
+    shown(json, &names, name_table)
+}
+
+fn name_table(all: &JobNames) -> String {
     let both = |times: Percentiles| format!("{} / {}", seconds(times.median), seconds(times.p95));
     let mut table = Table::new([
         "NAME",
@@ -66,6 +76,9 @@ pub(super) fn name_table(all: &JobNames) -> String {
         "CANCELLED",
         "WAITED (MEDIAN / P95)",
         "RAN (MEDIAN / P95)",
+        "FAILED ATTEMPTS",
+        "FAILING SINCE",
+        "ERROR",
     ]);
     for name in &all.names {
         table.row([
@@ -75,10 +88,16 @@ pub(super) fn name_table(all: &JobNames) -> String {
             name.cancelled.to_string(),
             name.waiting.map(both).unwrap_or_default(),
             name.running.map(both).unwrap_or_default(),
+            name.failed_attempts
+                .map(|count| count.to_string())
+                .unwrap_or_default(),
+            name.failing_since.clone().unwrap_or_default(),
+            name.error.clone().unwrap_or_default(),
         ]);
     }
+    let text = table.to_string() + &gap_lines(&all.gaps);
     match &all.missing_nodes[..] {
-        [] => table.to_string(),
-        nodes => format!("{table}without the jobs that the nodes {nodes:?} have counted\n"),
+        [] => text,
+        nodes => format!("{text}without the latest jobs that the nodes {nodes:?} have counted\n"),
     }
 }

@@ -12,7 +12,10 @@ use crate::messages::jobs::{
 use crate::messages::{Leased, Position, Queue};
 use crate::partition::history::Ending;
 use crate::partition::messages::{Engine, MessageTables};
+use crate::reply::Effect;
 use crate::time::WallTime;
+
+const EFFECT_ERROR_BYTES_MAX: usize = 1_024;
 
 /// The retry settings of those among some messages that have their own.
 #[derive(Default)]
@@ -138,9 +141,6 @@ impl Engine<'_> {
         self.edit_start(id, |start| {
             old = std::mem::replace(start, start.for_next_attempt())
         });
-        if self.tables.records[&id].details.is_none() {
-            return;
-        }
         let (error, end) = match how {
             Ending::Expired if old.is_pending => (Some(NEVER_STARTED), AttemptEnd::LeaseExpired),
             Ending::Expired => (Some(LEASE_EXPIRED), AttemptEnd::LeaseExpired),
@@ -149,6 +149,11 @@ impl Engine<'_> {
                 (error, AttemptEnd::Failed(short))
             }
         };
+        let start = clipped(error.unwrap_or_default(), EFFECT_ERROR_BYTES_MAX);
+        self.effects.push(Effect::AttemptFailed(id.0, start.into()));
+        if self.tables.records[&id].details.is_none() {
+            return;
+        }
         let now = self.now.wall;
         self.edit_record(id, |record| {
             if let Some(error) = error {

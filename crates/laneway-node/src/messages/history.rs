@@ -1,0 +1,243 @@
+//! Moves the counts of jobs and traffic into the rollups, and sums them for a window.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use laneway_core::ids::QueueId;
+use laneway_raft::FeatureLevel;
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::jobs::names::{NameCounts, Tally};
+use super::jobs::records::Response;
+use super::rollups::store::{Cell, Gap, Key, Window};
+use super::traffic::IntervalCount;
+use super::{Messages, Queue};
+use crate::access::Principal;
+use crate::routing::Verb;
+
+/// The intervals of traffic in one step of a day's chart, which is 15 minutes.
+pub(crate) const INTERVALS_PER_STEP: u64 = 30;
+
+/// A name is failing if, within this time, at least so many of its attempts have failed, and one in a
+/// hundred.
+const FAILING_SECONDS: u64 = 900;
+const FAILING_ATTEMPTS_MIN: u64 = 5;
+
+type ByName = BTreeMap<String, NameCounts>;
+
+/// The content of a cell. Nodes exchange it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Content {
+    names: ByName,
+    /// Messages sent and acknowledged, by interval.
+    traffic: BTreeMap<u64, (u64, u64)>,
+}
+
+/// A queue's jobs in one window.
+#[derive(Debug)]
+pub struct JobFigures {
+    pub names: ByName,
+    /// False below feature level 8, where peers do not report them.
+    pub has_failures: bool,
+    pub missing_nodes: Vec<u16>,
+    pub gaps: Vec<Gap>,
+}
+
+#[derive(Debug)]
+pub struct FailingName {
+    pub queue: String,
+    pub name: String,
+    pub counts: NameCounts,
+}
+
+/// Asks a node for its own share of a queue's last hour. Needs feature level 5.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReadNames(QueueId);
+
+impl Content {
+    fn of(cell: &Cell) -> Self {
+        codec::decode(&cell.content).unwrap_or_default()
+    }
+
+    fn add_to(&self, cell: &mut Cell, window: Window) {
+        let mut sum = Self::of(cell);
+        for (name, counts) in self.names.clone() {
+            cell.has_failures |= counts.failures.attempts > 0;
+            let known = sum.names.entry(name).or_default();
+            known.merge(counts);
+            known.failures.shrink();
+        }
+        let step = if window == Window::Day {
+            INTERVALS_PER_STEP
+        } else {
+            1
+        };
+        for (interval, (sent, acknowledged)) in &self.traffic {
+            let known = sum.traffic.entry(interval - interval % step).or_default();
+            *known = (known.0 + sent, known.1 + acknowledged);
+        }
+        cell.content = Bytes::copy_from_slice(&codec::encode(&sum));
+    }
+}
+
+#[doc(hidden)]
+impl Messages {
+    pub fn job_names<'a>(&'a self, queue: &'a Queue, window: Window) -> Response<'a, JobFigures> {
+        Box::pin(async move {
+            let (level, action) = match window {
+                Window::Hour => (FeatureLevel::RELEASE_0_5, "the figures of jobs"),
+                Window::Day => (FeatureLevel::RELEASE_0_8, "a day of figures"),
+            };
+            self.router.require_level(level, action).await?;
+            let id = queue.queue_id();
+            if !self.router.has_level(FeatureLevel::RELEASE_0_8).await? {
+                return Ok(self.unshared_names(id).await);
+            }
+            let missing_nodes = self.refresh_rollups(&[id]).await;
+            let start = window.start(self.now());
+            let mut names = self.sum_names(id, |key, _| key.window == window && key.start > start);
+            let of_day = self.sum_names(id, |key, cell| key.window == Window::Day && cell.has_failures);
+            for (name, counts) in &mut names {
+                if let Some(longer) = of_day.get(name) {
+                    counts.failures.backdate(&longer.failures);
+                }
+            }
+            Ok(JobFigures {
+                names,
+                has_failures: true,
+                missing_nodes,
+                gaps: self.count_gaps(queue, window),
+            })
+        })
+    }
+
+    /// The caller's names that are failing, the most failed attempts first. It asks no peer, so their latest
+    /// seconds are missing.
+    pub fn failing_names(&self, caller: &Principal) -> Vec<FailingName> {
+        let now = self.now();
+        let is_recent =
+            |key: &Key| key.window == Window::Hour && now < key.start.plus_seconds(FAILING_SECONDS);
+        let ids: BTreeSet<_> = {
+            let store = self.rollups.store.lock();
+            let cells = store
+                .all()
+                .filter(|(key, cell)| cell.has_failures && is_recent(key));
+            cells.map(|(key, _)| key.queue).collect()
+        };
+        let mut found = Vec::new();
+        for id in ids {
+            let is_visible =
+                |queue: &&Arc<Queue>| queue.project == caller.project() && caller.can_access(&queue.name);
+            let Some(queue) = self.catalog(|catalog| catalog.queue(id).filter(is_visible).cloned()) else {
+                continue;
+            };
+            for (name, counts) in self.sum_names(id, |key, _| is_recent(key)) {
+                let ([succeeded, ..], failed) = (counts.ended.counts, counts.failures.attempts);
+                if failed >= FAILING_ATTEMPTS_MIN && failed * 100 >= failed + succeeded {
+                    let queue = queue.name.clone();
+                    found.push(FailingName { queue, name, counts });
+                }
+            }
+        }
+        found.sort_by_key(|failing| Reverse(failing.counts.failures.attempts));
+        found
+    }
+}
+
+impl Messages {
+    pub(crate) fn flush_counts(&self) {
+        let mut all = BTreeMap::<_, Content>::new();
+        for (queue, name, counts) in self.take_name_counts() {
+            all.entry(queue).or_default().names.insert(name, counts);
+        }
+        for (interval, counts) in self.traffic.take() {
+            for (queue, count) in counts {
+                all.entry(queue).or_default().traffic.insert(interval, count);
+            }
+        }
+        let (now, mut store) = (self.now(), self.rollups.store.lock());
+        for (queue, new) in all {
+            for window in [Window::Hour, Window::Day] {
+                store.edit(queue, window, now, |cell| new.add_to(cell, window));
+            }
+        }
+    }
+
+    /// The queues' traffic at the window's step, through all nodes or only through this process.
+    pub(crate) fn traffic_of(
+        &self,
+        queues: &[QueueId],
+        window: Window,
+        only_own: bool,
+    ) -> Vec<IntervalCount> {
+        let (mut found, own) = (Vec::new(), self.rollups.store.lock().process);
+        for queue in queues {
+            for cell in self.cells(*queue, |key, _| {
+                key.window == window && (!only_own || key.process == own)
+            }) {
+                let traffic = Content::of(&cell).traffic.into_iter();
+                found.extend(traffic.map(|(interval, count)| (interval, count.0, count.1)));
+            }
+        }
+        found
+    }
+
+    pub(crate) fn count_gaps(&self, queue: &Queue, window: Window) -> Vec<Gap> {
+        let now = self.now();
+        let from = window.start(now).max(queue.created);
+        self.rollups.store.lock().gaps(queue.queue_id(), from, now)
+    }
+
+    pub(crate) async fn send_job_names(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
+        let ReadNames(queue) = codec::decode(body).map_err(|error| error.to_string())?;
+        let names = self.own_names(queue).into_iter();
+        let tallies = BTreeMap::from_iter(names.map(|(name, counts)| (name, counts.ended)));
+        Ok(vec![codec::encode(&tallies).into()])
+    }
+
+    async fn unshared_names(&self, queue: QueueId) -> JobFigures {
+        let mut names = self.own_names(queue);
+        let call = ReadNames(queue).to_call();
+        let (shares, missing_nodes) = self.ask_each_peer::<BTreeMap<String, Tally>>(call).await;
+        for (name, tally) in shares.into_iter().flatten() {
+            names.entry(name).or_default().ended.merge(&tally);
+        }
+        JobFigures {
+            names,
+            has_failures: false,
+            missing_nodes,
+            gaps: Vec::new(),
+        }
+    }
+
+    /// Of the jobs that ended.
+    fn own_names(&self, queue: QueueId) -> ByName {
+        self.flush_counts();
+        let (start, own) = (Window::Hour.start(self.now()), self.rollups.store.lock().process);
+        let mut names = self.sum_names(queue, |key, _| {
+            key.window == Window::Hour && key.start > start && key.process == own
+        });
+        names.retain(|_, counts| counts.ended.counts != [0; 4]);
+        names
+    }
+
+    fn sum_names(&self, queue: QueueId, is_wanted: impl Fn(&Key, &Cell) -> bool) -> ByName {
+        let mut sum = ByName::new();
+        for cell in self.cells(queue, is_wanted) {
+            for (name, counts) in Content::of(&cell).names {
+                sum.entry(name).or_default().merge(counts);
+            }
+        }
+        sum
+    }
+
+    /// Copies, so that they are decoded outside the lock.
+    fn cells(&self, queue: QueueId, is_wanted: impl Fn(&Key, &Cell) -> bool) -> Vec<Cell> {
+        let store = self.rollups.store.lock();
+        let wanted = store.of(queue).filter(|(key, cell)| is_wanted(key, cell));
+        wanted.map(|(_, cell)| cell.clone()).collect()
+    }
+}
