@@ -58,6 +58,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/queue/settings.html",
     "templates/queue/stuck.html",
     "templates/queue/subscriptions.html",
+    "templates/queue/tenants.html",
     "templates/queue/webhooks.html",
     "templates/queue/workers.html",
     "templates/queues.html",

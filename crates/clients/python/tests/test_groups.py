@@ -1,4 +1,4 @@
-"""A standard queue may mix messages with and without a group."""
+"""The groups of a standard queue, which may also have messages without one."""
 
 import pytest
 from conftest import Queue, wait_until
@@ -17,3 +17,21 @@ def test_a_message_without_a_group_restores_full_receives(proxy, proxied, name):
         proxy.requests.clear()
         queue.api.send("plain")
         wait_until(lambda: any(each.json.get("maxMessages", 1) > 1 for each in proxy.requests))
+
+
+def test_one_group_is_limited_paused_and_purged(client, name):
+    queue, done = client.message_queue(name), []
+    queue.create(fair_groups=True)
+    acme = queue.group("acme")
+    acme.limit(max_in_flight=2, rate=laneway.Rate(50))
+    limit = {"maxInFlight": 2, "rate": {"count": 50, "per": 1, "burst": 0}}
+    assert queue.info()["groupLimits"] == {"acme": limit}
+    acme.pause(3600)
+    for group in ("acme", "acme", "other"):
+        queue.send(group, group=group)
+    with Queue(client, "standard", name).working(lambda message: done.append(message.data)):
+        wait_until(lambda: done)
+        assert acme.purge_waiting() == 2
+        queue.send("resumed", group="acme")
+        acme.resume()
+        wait_until(lambda: done == ["other", "resumed"])

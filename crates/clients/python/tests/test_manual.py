@@ -109,7 +109,7 @@ def reader(tmp_path, laneway_url):
         print(reader.log.read_text())
 
 
-@pytest.mark.parametrize("page", ["tutorial.md", "jobs.md", "batches.md", "workflows.md"])
+@pytest.mark.parametrize("page", ["tutorial.md", "jobs.md", "batches.md", "workflows.md", "tenants.md"])
 def test_the_page_does_what_it_shows(page, reader):
     port = free_port()
     reader.follow((ROOT / "docs" / page).read_text().replace("8000", str(port)))

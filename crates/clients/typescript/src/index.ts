@@ -21,6 +21,7 @@ export {
   TransactionError,
   UnavailableError,
 } from './errors.js';
+export type { Group } from './group.js';
 export type { LaneQueueInfo, MessageQueueInfo, ScheduleInfo, SubscriptionInfo, TopicInfo } from './info.js';
 export type { AsJson, TypeOptions } from './job/as-json.js';
 export type { JobCall, JobCallOptions, JobSendOptions } from './job/call.js';

@@ -93,7 +93,8 @@ export async function setLimits(
   );
 }
 
-function encodeLimit({ rate, maxInFlight }: KeyLimits, withBurst: boolean): wire.KeyLimits {
+/** @internal */
+export function encodeLimit({ rate, maxInFlight }: KeyLimits, withBurst: boolean): wire.KeyLimits {
   // JSON would turn NaN into null, which is no limit.
   if (maxInFlight !== undefined) checkInteger('maxInFlight', maxInFlight, 1, 1_000_000);
   return { rate: rate && encodeRate(rate, withBurst), maxInFlight };

@@ -5,6 +5,7 @@ import { randomUUID } from 'node:crypto';
 import type { Codec } from './codec.js';
 import { command } from './command/registry.js';
 import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
+import { Group } from './group.js';
 import type { MessageQueueInfo } from './info.js';
 import type { JobResult } from './job/as-json.js';
 import type { Job } from './job/context.js';
@@ -182,6 +183,11 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     const query = { onlyWaiting: true, includeDelayed: options.includeDelayed };
     const request = { parameter: this.name, query, body: '{}', headers: { 'idempotency-key': randomUUID() } };
     return (await this.transport.call('POST /v1/queues/{id}/purge', request)).purged;
+  }
+
+  /** One tenant of a standard queue: the messages that were sent with this `group`. */
+  group(name: string): Group {
+    return new Group(this.transport, this.name, checkName('a group', name), this.warnOnce);
   }
 
   /** The job that holds this unique key among those of `group`. There is none once the key is free. */

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{CatalogCommand, CatalogMachine, CatalogReply};
-use crate::messages::{AdminAction, AdminReply, QueueAction, QueueKey, Settings};
+use crate::messages::{AdminAction, AdminReply, QueueAction, QueueKey, QueuePatch, Settings};
 use crate::settings::QueueSettings;
 
 impl CatalogMachine {
@@ -50,6 +50,10 @@ impl CatalogMachine {
             }
             AdminAction::Change(id, QueueAction::Update(patch)) => {
                 let queue = catalog.queue(*id)?;
+                // An empty update removes the pauses of groups that have ended by the time of its entry.
+                if *patch == QueuePatch::default() && queue.group_pauses().next().is_some() {
+                    return None;
+                }
                 (queue, &queue.settings, patch)
             }
             AdminAction::Change(queue, QueueAction::PauseSubscription(id, paused)) => {

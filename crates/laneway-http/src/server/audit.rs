@@ -135,7 +135,9 @@ impl Audited {
     fn only_changes_settings(&self) -> bool {
         use AuditAction::{ChangeRate, ChangeSubscription, Configure};
         matches!(self.action, Configure | ChangeRate | ChangeSubscription)
-            && (self.route.operation.method != "post" || self.route.label == "configure")
+            && (self.route.operation.method != "post"
+                || self.route.label == "configure"
+                || self.route.operation.path.starts_with("/v1/queues/{id}/groups/"))
     }
 
     /// The part of the URI that says where a receive or pop reads.

@@ -9,6 +9,7 @@ mod golden_access;
 mod golden_controls;
 mod golden_dormant;
 mod golden_dormant_jobs;
+mod golden_exceptions;
 mod golden_groups;
 mod golden_history;
 mod golden_jobs;

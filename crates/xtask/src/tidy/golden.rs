@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 93] = [
+const FILES: [&str; 94] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -27,6 +27,7 @@ const FILES: [&str; 93] = [
     "receive-fair-entry-1.bin",
     "sleeping-jobs-entry-1.bin",
     "sleeping-jobs-rows-1.bin",
+    "group-exceptions-1.bin",
     "entry-pack-lanes-v2.bin",
     "entry-packed-offsets-v2.bin",
     "rows-lane-pack-v1.bin",

@@ -27,6 +27,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._failures import Failure
+from ._groups import AsyncGroup
 from ._job_functions import AsyncJob, AsyncJobFunction
 from ._jobs import KeyLimits, Limits, Rate
 from ._kv import AsyncKv, Entry, Written
@@ -38,7 +39,7 @@ from ._retries import Backoff
 from ._schedules import AsyncSchedule
 from ._sync import Client, LaneQueue, MessageQueue, Transaction, Worker
 from ._sync_jobs import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
-from ._sync_state import Kv, Lock, Permit, Schedule, Timers, Topic
+from ._sync_state import Group, Kv, Lock, Permit, Schedule, Timers, Topic
 from ._timers import AsyncTimers, Timer
 from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
@@ -48,6 +49,7 @@ from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobC
 
 __all__ = [
     "AsyncClient",
+    "AsyncGroup",
     "AsyncJob",
     "AsyncJobFunction",
     "AsyncJobHandle",
@@ -71,6 +73,7 @@ __all__ = [
     "Entry",
     "FailedMessage",
     "Failure",
+    "Group",
     "InvalidRequestError",
     "Job",
     "JobCall",

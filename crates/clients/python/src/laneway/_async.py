@@ -24,6 +24,7 @@ from . import (
 )
 from ._blocking import BlockingTransport
 from ._errors import LanewayError, NotFoundError
+from ._groups import AsyncGroup
 from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
 from ._job_queues import RETENTION_MAX
 from ._job_worker import JobRunner
@@ -645,6 +646,10 @@ class AsyncMessageQueue(BaseMessageQueue):
         return int(
             (await self._transport.call("POST", path, {}, headers={"Idempotency-Key": new_id()}))["purged"]
         )
+
+    def group(self, name: str) -> AsyncGroup:
+        """One tenant of a standard queue: the messages that were sent with this `group`."""
+        return AsyncGroup(self._transport, self.name, self._path, name)
 
     async def find_job(self, unique_key: str, *, group: str | None = None) -> AsyncJobHandle[Any] | None:
         """The job that holds this unique key among those of `group`. `None` once the key is free."""

@@ -43,7 +43,7 @@ from ._send import (
 )
 from ._signals import stop_on_signals
 from ._sync_jobs import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
-from ._sync_state import Kv, Lock, Schedule, Timers, Topic
+from ._sync_state import Group, Kv, Lock, Schedule, Timers, Topic
 from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler, is_at_exit, run_here
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed, run_test_jobs
@@ -881,6 +881,10 @@ class MessageQueue(BaseMessageQueue):
         return self._client._run(
             lambda client: client.message_queue(self.name).purge_waiting(include_delayed=include_delayed)
         )
+
+    def group(self, name: str) -> Group:
+        """One tenant of a standard queue: the messages that were sent with this `group`."""
+        return Group(self._client, lambda client: client.message_queue(self.name).group(name))
 
     def find_job(self, unique_key: str, *, group: str | None = None) -> JobHandle[Any] | None:
         """The job that holds this unique key among those of `group`. `None` once the key is free."""

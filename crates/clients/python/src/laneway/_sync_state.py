@@ -1,4 +1,4 @@
-"""The blocking forms of KV, locks, timers, schedules and topics."""
+"""The blocking forms of KV, locks, timers, schedules, topics and groups."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from . import _middleware
 from ._async import AsyncClient
+from ._groups import AsyncGroup
 from ._kv import AsyncKv
 from ._locks import AsyncLock, BasePermit, Holders
 from ._message import Sent
@@ -70,6 +71,15 @@ class Schedule(_Handle[AsyncSchedule]):
     info = _blocking(AsyncSchedule.info)
     run = _blocking(AsyncSchedule.run)
     delete = _blocking(AsyncSchedule.delete)
+
+
+class Group(_Handle[AsyncGroup]):
+    """One group, or tenant, of a standard queue."""
+
+    pause = _blocking(AsyncGroup.pause)
+    resume = _blocking(AsyncGroup.resume)
+    limit = _blocking(AsyncGroup.limit)
+    purge_waiting = _blocking(AsyncGroup.purge_waiting)
 
 
 class Topic(_Handle[AsyncTopic]):

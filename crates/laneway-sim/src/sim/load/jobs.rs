@@ -1,5 +1,5 @@
-//! The workload of job controls: scheduled messages, limits, unique keys and a schedule, all at once until
-//! the faults end.
+//! The workload of job controls: scheduled messages, limits, paused tenants, unique keys and a schedule, all
+//! at once until the faults end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,13 +7,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join, try_join_all, try_join4};
+use futures_util::future::{try_join, try_join_all, try_join5};
 use laneway_node::internal::schedules::{Content, Definition, Missed, Times};
-use laneway_node::internal::{Controls, Due, Limit, Rate, Unchanged, Unique};
+use laneway_node::internal::{Controls, Due, Limit, Rate, UNTIL_RESUMED, Unchanged, Unique};
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, ReceiveRequest, ReceivedMessage, SentMessage, WallTime,
 };
-use laneway_node::{ErrorClass, RequestError};
+use laneway_node::{ErrorClass, FeatureLevel, RequestError};
 use rand::Rng;
 
 use super::client::Client;
@@ -40,12 +40,13 @@ const MISSED_RUNS_MAX: usize = 1_000;
 /// Every run uses new queues.
 pub(super) async fn run(connect: impl Fn() -> Client) {
     let mut client = connect();
-    let [later, limited, unique, runs] = [(); 4].map(|()| client.request_id());
-    let checks = try_join4(
+    let [later, limited, unique, runs, tenants] = [(); 5].map(|()| client.request_id());
+    let checks = try_join5(
         send_later(&connect, &later),
         keep_limits(&connect, &limited),
         send_unique(&connect, &unique),
         run_schedule(connect(), &runs),
+        pause_tenants(connect(), &tenants),
     );
     if let Err(why) = Box::pin(checks).await {
         client.broker.shared.note_odd(format!("job controls: {why}"));
@@ -193,6 +194,48 @@ async fn keep_limits(connect: impl Fn() -> Client, queue: &str) -> Checked {
         .map_or(Ok(()), |id| Err(format!("throttled message {id} was lost")))
 }
 
+/// Pauses a tenant that has its own limit, until another one's message has come. Each round has a new tenant,
+/// because a request that failed may still take effect later.
+async fn pause_tenants(mut client: Client, queue: &str) -> Checked {
+    client.create(queue, QueuePatch::default()).await?;
+    let one = Limit {
+        rate: None,
+        in_flight_max: Some(1),
+    };
+    while client.broker.may_work().await {
+        client.pause(1_000..=3_000).await;
+        let level = client.broker.call(async |node| Ok(node.feature_level())).await;
+        if !level.result.is_ok_and(|level| level >= FeatureLevel::RELEASE_0_8) {
+            continue;
+        }
+        let (tenant, job) = (client.request_id(), Controls::default());
+        client.set_tenant(queue, &tenant, one, true).await?;
+        for name in [&tenant, &tenant, "other"] {
+            client.send_job(queue, Some(name.to_owned()), &job).await?;
+        }
+        let is_own = |it: &&Delivery| it.received.message.group_id.as_ref() == Some(&tenant);
+        let (mut is_paused, deadline) = (true, tokio::time::Instant::now() + STEP_MAX);
+        while client.broker.count(queue).await.ok() != Some(0) {
+            let taken = client.take(queue, 10, 0..=20).await;
+            let own = taken.iter().filter(is_own).count();
+            // During a slow receive, a lease may end and make room for another.
+            let is_over_limit = own > 1 && taken[0].returned <= taken[0].held_until;
+            if is_paused && own > 0 || is_over_limit || tokio::time::Instant::now() > deadline {
+                return Err(format!(
+                    "a receive got {own} messages of {tenant}; paused: {is_paused}"
+                ));
+            }
+            is_paused &= taken.is_empty();
+            if !is_paused {
+                client.set_tenant(queue, &tenant, one, false).await?;
+            }
+            client.pause(50..=300).await;
+        }
+        client.broker.shared.count("tenant paused");
+    }
+    Ok(())
+}
+
 /// Three clients send each key at once. Nobody receives, so the queue must end with one message for each key.
 async fn send_unique(connect: impl Fn() -> Client, queue: &str) -> Checked {
     let (mut clients, mut keys) = ([connect(), connect(), connect()], 0);
@@ -316,6 +359,20 @@ impl Client {
                 .broker
                 .on_queue(queue, None, async |api, _, key| api.create_queue(new, key).await);
             created.await.map(drop).map_err(text)
+        })
+        .await
+    }
+
+    async fn set_tenant(&mut self, queue: &str, tenant: &str, limit: Limit, is_paused: bool) -> Checked {
+        let mut patch = QueuePatch::default();
+        patch.set_group_limit(tenant, limit);
+        patch.set_group_pause(tenant, is_paused.then_some(UNTIL_RESUMED));
+        until("changing a tenant", STEP_MAX, async || {
+            let patch = patch.clone();
+            let changed = self.broker.on_queue(queue, None, async |api, queue, _| {
+                api.update_queue(queue, patch).await
+            });
+            changed.await.map(drop).map_err(text)
         })
         .await
     }
