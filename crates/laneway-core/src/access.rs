@@ -98,6 +98,10 @@ pub enum AuditAction {
     CancelWorkflow,
     /// A queue was deleted by its `expiresAfter`. Since feature level 6.
     ExpireQueue,
+    /// Since feature level 8, like the following one.
+    WakeJob,
+    /// Ending the backoff of the jobs that match a filter.
+    RunJobsNow,
 }
 
 impl AuditAction {
@@ -124,6 +128,8 @@ impl AuditAction {
         Self::CancelJob,
         Self::CancelWorkflow,
         Self::ExpireQueue,
+        Self::WakeJob,
+        Self::RunJobsNow,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -150,6 +156,8 @@ impl AuditAction {
             Self::CancelJob => "job.cancel",
             Self::CancelWorkflow => "workflow.cancel",
             Self::ExpireQueue => "expire",
+            Self::WakeJob => "job.wake",
+            Self::RunJobsNow => "job.run-now",
         }
     }
 
@@ -177,7 +185,9 @@ impl AuditAction {
             | Self::FreeLock
             | Self::CancelJob
             | Self::CancelWorkflow
-            | Self::ExpireQueue => AuditClass::Changes,
+            | Self::ExpireQueue
+            | Self::WakeJob
+            | Self::RunJobsNow => AuditClass::Changes,
             Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
         }
     }

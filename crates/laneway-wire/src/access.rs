@@ -59,8 +59,8 @@ pub struct AuditEvent {
     pub actor: String,
     pub project: String,
     /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, subscription.change,
-    /// configure, seek, stream.reset, lock.free, job.cancel, workflow.cancel, schedule, key.create,
-    /// key.revoke, quota.set, rate.change, cluster.change or expire.
+    /// configure, seek, stream.reset, lock.free, job.cancel, job.wake, job.run-now, workflow.cancel,
+    /// schedule, key.create, key.revoke, quota.set, rate.change, cluster.change or expire.
     pub action: String,
     /// A queue, topic or lock name, a key id, a workflow id or a project. Empty if the action spans queues.
     pub target: String,

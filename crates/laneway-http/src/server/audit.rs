@@ -25,6 +25,7 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         // It shows no payloads or results.
         Permission::Peek if path == "/v1/workflows" => None,
         Permission::Send if path == "/v1/jobs/{id}/cancel" => Some(AuditAction::CancelJob),
+        Permission::Send if path == "/v1/jobs/{id}/wake" => Some(AuditAction::WakeJob),
         Permission::Send if path == "/v1/workflows/{id}/cancel" => Some(AuditAction::CancelWorkflow),
         // Without a caller to name, reads of lane queues stay free of writes.
         Permission::Peek => {

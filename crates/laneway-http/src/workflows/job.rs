@@ -44,10 +44,16 @@ pub(crate) async fn wake(gateway: Gateway, request: Request) -> Result<Response,
     let wire::WakeRequest { signal, .. } = call.body()?;
     let signal = signal.as_ref().map_or("null", |value| value.get());
     let job = read(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
-    call.messages()
+    let woken = call
+        .messages()
         .wake_job(&job, signal.as_bytes(), call.idempotency_key()?)
-        .await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+        .await;
+    // The signal is the user's data, so the event leaves it out.
+    let note = AuditNote::Changed {
+        queue: job.record.queue_name.into(),
+        detail: String::new(),
+    };
+    Ok(note.on_v1_result(woken.map(|()| StatusCode::NO_CONTENT.into_response())))
 }
 
 pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

@@ -172,7 +172,8 @@ impl Access {
             || (action <= AuditAction::ChangeRate && level >= FeatureLevel::RELEASE_0_3)
             || (action <= AuditAction::FreeLock && level >= FeatureLevel::RELEASE_0_4)
             || (action <= AuditAction::CancelWorkflow && level >= FeatureLevel::RELEASE_0_5)
-            || level >= FeatureLevel::RELEASE_0_6
+            || (action <= AuditAction::ExpireQueue && level >= FeatureLevel::RELEASE_0_6)
+            || level >= FeatureLevel::RELEASE_0_8
     }
 }
 

@@ -52,8 +52,8 @@ pub(super) enum KeysCommand {
 #[derive(Debug, Args)]
 pub(super) struct AuditArgs {
     /// Only this action: peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe,
-    /// subscription.change, configure, seek, stream.reset, lock.free, job.cancel, workflow.cancel, schedule,
-    /// key.create, key.revoke, quota.set, rate.change, cluster.change or expire.
+    /// subscription.change, configure, seek, stream.reset, lock.free, job.cancel, job.wake, job.run-now,
+    /// workflow.cancel, schedule, key.create, key.revoke, quota.set, rate.change, cluster.change or expire.
     #[arg(long)]
     action: Option<String>,
     /// Only reads of payloads (data), or only the other events (management).

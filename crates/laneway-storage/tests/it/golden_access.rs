@@ -55,6 +55,11 @@ fn access_commands_and_rows_of_level_6_are_golden() {
     check(records(&AuditAction::ALL[21..22]).collect(), 6);
 }
 
+#[test]
+fn job_actions_of_level_8_are_golden() {
+    check(records(&AuditAction::ALL[22..24]).collect(), 7);
+}
+
 fn records(actions: &[AuditAction]) -> impl Iterator<Item = AccessCommand> {
     let text = str::to_owned;
     actions.iter().map(move |&action| {
