@@ -3,7 +3,7 @@
 mod responses;
 
 use schemars::generate::SchemaSettings;
-use schemars::transform::ReplaceBoolSchemas;
+use schemars::transform::{ReplaceBoolSchemas, Transform};
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
@@ -24,8 +24,6 @@ fn strict_document(version: &str) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
         settings.meta_schema = None;
-        // "Anything" as `true` is good JSON Schema, but generators of clients give up on it.
-        settings.transforms.push(Box::new(ReplaceBoolSchemas::default()));
     });
     let mut generator = settings.into_generator();
     let mut paths: Map<String, Value> = Map::new();
@@ -53,7 +51,34 @@ fn strict_document(version: &str) -> Value {
     });
     crate::routes::partial::describe(&mut document);
     crate::state::describe(&mut document, extensions);
+    replace_boolean_schemas(&mut document);
     document
+}
+
+/// `true` and `false` are valid JSON Schema, but client generators reject them. This comes last, so that it
+/// also covers the schemas of operations and those that were added by hand.
+fn replace_boolean_schemas(document: &mut Value) {
+    fn replace(value: &mut Value) {
+        if let Ok(schema) = <&mut Schema>::try_from(value) {
+            ReplaceBoolSchemas::default().transform(schema);
+        }
+    }
+    let mut pending = vec![document];
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::Array(items) => pending.extend(items),
+            Value::Object(members) => {
+                for (name, member) in members {
+                    match (name.as_str(), member) {
+                        ("schema", schema) => replace(schema),
+                        ("schemas", Value::Object(schemas)) => schemas.values_mut().for_each(replace),
+                        (_, other) => pending.push(other),
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
 }
 
 /// No route refers to these any more, but programs whose client was generated from an earlier document name
@@ -170,6 +195,35 @@ mod tests {
         ] {
             assert!(schemas[name]["properties"][property].is_object(), "{name}");
         }
+    }
+
+    /// The pointers of the booleans that are not the value of a keyword which takes one.
+    fn boolean_schemas(value: &Value, pointer: &str) -> Vec<String> {
+        let keywords = [
+            "required",
+            "default",
+            "const",
+            "enum",
+            "deprecated",
+            "uniqueItems",
+        ];
+        let is_keyword = |name: &str| keywords.contains(&name) && !pointer.ends_with("/properties");
+        match value {
+            Value::Bool(_) => vec![pointer.to_owned()],
+            Value::Array(items) => items.iter().flat_map(|it| boolean_schemas(it, pointer)).collect(),
+            Value::Object(members) => (members.iter())
+                .filter(|(name, _)| !is_keyword(name))
+                .flat_map(|(name, member)| boolean_schemas(member, &format!("{pointer}/{name}")))
+                .collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    #[test]
+    fn no_schema_is_a_boolean() {
+        let sample = json!({"schema": {"default": true, "properties": {"default": true}}});
+        assert_eq!(boolean_schemas(&sample, ""), ["/schema/properties/default"]);
+        assert_eq!(boolean_schemas(&openapi("1.2.3"), ""), [""; 0]);
     }
 
     #[test]

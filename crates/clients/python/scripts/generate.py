@@ -89,7 +89,7 @@ def views(wire: str) -> str:
 
 
 def hint(schema: Any) -> str:
-    if schema is True:
+    if schema == {}:
         return "Any"
     if "$ref" in schema:
         return str(schema["$ref"].rsplit("/", 1)[1])

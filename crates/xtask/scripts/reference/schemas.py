@@ -76,7 +76,7 @@ class Schemas:
         return table(["Field", "Type", "Meaning"], rows)
 
     def _meaning(self, member: Json) -> str:
-        own = "" if member is True else member.get("description", "")
+        own = member.get("description", "")
         # A list of words has no section of its own that could explain it.
         enums = [self.named[name] for name in references(member) if "enum" in self.named[name]]
         return words(prose(own), *(prose(enum.get("description", "")) for enum in enums))
