@@ -1,6 +1,8 @@
 //! Bodies of `/v1/jobs` and `/v1/workflows`. A job is a message with a record, and a workflow is a graph of
 //! steps, each with any number of jobs.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -16,7 +18,7 @@ pub const STEPS_MAX: usize = 100;
 pub const JOBS_PER_REQUEST_MAX: usize = 1_000;
 
 words! {
-    /// A `waiting` job waits for a time, a retry or a step, and a `ready` one only for a worker.
+    /// A `waiting` job waits for a time, a retry or a step, and a `ready` one for a worker or its `heldBy`.
     #[derive(Default)]
     #[non_exhaustive]
     JobState {
@@ -166,6 +168,10 @@ pub struct Job {
     /// Whether it sleeps until `dueAt` or a wake. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sleeping: bool,
+    /// Why no worker can get a `ready` job: a word of a message's `waitingFor`, such as `paused` or `rate`,
+    /// or `groupPaused`. Absent if it waits only for a worker, and in the response to a `waitTime`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<String>,
 }
 
 /// Body of a wake.
@@ -398,6 +404,9 @@ pub struct WorkflowStep {
     /// With `workers=true`: the queues of its ready jobs that nobody has polled lately. Absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues_without_worker: Vec<String>,
+    /// With `workers=true`: the `heldBy` of its first ready job in each queue, by queue. Absent if none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub held_by: BTreeMap<String, String>,
 }
 
 /// The jobs of a step, by state.

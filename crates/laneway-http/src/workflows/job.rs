@@ -4,7 +4,8 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{JobRef, JobStatus, JobView};
+use laneway_node::internal::jobs::{JobRef, JobState, JobStatus, JobView};
+use laneway_node::messages::Page;
 use laneway_wire::workflows as wire;
 
 use super::{params, view};
@@ -24,7 +25,11 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
         authorize(&call, id).await?;
     }
     let status = read(&call, id, wait_seconds).await?;
-    Ok(json::response(StatusCode::OK, &disclose(&call, status)))
+    // A caller that waits for the result does not pay for an explanation.
+    if wait_seconds > 0 {
+        return Ok(json::response(StatusCode::OK, &disclose(&call, status)));
+    }
+    Ok(explained(&call, status).await)
 }
 
 pub(crate) async fn find_unique(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -36,7 +41,41 @@ pub(crate) async fn find_unique(gateway: Gateway, request: Request) -> Result<Re
         .unique_job(&queue, key, call.query.text("groupId"))
         .await?;
     let status = read(&call, id.into(), 0).await?;
-    Ok(json::response(StatusCode::OK, &disclose(&call, status)))
+    Ok(explained(&call, status).await)
+}
+
+async fn explained(call: &Call, status: JobStatus) -> Response {
+    let mut held = None;
+    if status.job.state == JobState::Ready {
+        held = call
+            .messages()
+            .job_holds(std::iter::once(&status.job))
+            .await
+            .pop_first();
+    }
+    let mut job = disclose(call, status);
+    job.held_by = held.map(|(_, wait)| wait.as_held_by().to_owned());
+    json::response(StatusCode::OK, &job)
+}
+
+/// A page of jobs in the form that `show` gives them, with what holds back the ready ones.
+pub(super) async fn page(
+    call: &Call,
+    page: Page<JobStatus>,
+    show: impl Fn(JobStatus) -> wire::Job,
+) -> Response {
+    let holds = call
+        .messages()
+        .job_holds(page.items.iter().map(|status| &status.job));
+    let (holds, mut body) = (holds.await, wire::JobPage::default());
+    for status in page.items {
+        let held_by = holds.get(&status.job.id).map(|wait| wait.as_held_by().to_owned());
+        let mut job = show(status);
+        job.held_by = held_by;
+        body.jobs.push(job);
+    }
+    body.next_cursor = page.next_cursor;
+    json::response(StatusCode::OK, &body)
 }
 
 pub(crate) async fn wake(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

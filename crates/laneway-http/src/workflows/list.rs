@@ -11,7 +11,7 @@ use laneway_node::messages::WallTime;
 use laneway_wire::input::duration;
 use laneway_wire::workflows as wire;
 
-use super::{params, view};
+use super::{job, params, view};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::job_state::job_state;
@@ -31,12 +31,10 @@ pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response,
         since: since(&call)?,
         before: None,
     };
-    let page = call.messages().jobs(filter, &call.page()?).await?;
-    let jobs = page.items.into_iter();
-    let readable = jobs.filter(|status| call.caller().can_access(&status.job.record.queue_name));
-    let mut body = wire::JobPage::default();
-    (body.jobs, body.next_cursor) = (readable.map(view::job).collect(), page.next_cursor);
-    Ok(json::response(StatusCode::OK, &body))
+    let mut page = call.messages().jobs(filter, &call.page()?).await?;
+    page.items
+        .retain(|status| call.caller().can_access(&status.job.record.queue_name));
+    Ok(job::page(&call, page, view::job).await)
 }
 
 fn since(call: &Call) -> Result<WallTime, ApiError> {

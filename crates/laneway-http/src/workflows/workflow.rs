@@ -1,13 +1,13 @@
 //! Creating, reading and cancelling workflows, and the jobs of their steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Denied;
 use laneway_node::inspect::{Kind, Scope};
-use laneway_node::internal::jobs::JobState;
+use laneway_node::internal::jobs::{JobState, JobView};
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, When, Workflow, WorkflowId, WorkflowRequest, WorkflowStatus,
 };
@@ -95,33 +95,46 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
         wants_workers.ok_or_else(|| ApiError::bad_request("workers must be true or false"))?;
     let mut body = view::workflow(read(&call, id, wait_seconds).await?);
     if wants_workers {
-        Box::pin(add_queues_without_worker(&call, id, &mut body.steps)).await?;
+        Box::pin(explain_ready_steps(&call, id, &mut body.steps)).await?;
     }
     Ok(json::response(StatusCode::OK, &body))
 }
 
-async fn add_queues_without_worker(
+async fn explain_ready_steps(
     call: &Call,
     id: WorkflowId,
     steps: &mut [wire::WorkflowStep],
 ) -> Result<(), ApiError> {
-    let mut known = BTreeMap::new();
-    for step in steps {
+    let (mut known, mut ready) = (BTreeMap::new(), Vec::new());
+    for (at, step) in steps.iter_mut().enumerate() {
         if step.counts.is_none_or(|counts| counts.ready == 0) {
             continue;
         }
-        for queue in ready_queues(call, id, &step.name).await? {
+        for (queue, job) in first_ready_jobs(call, id, &step.name).await? {
+            ready.push((at, job));
             if !known.contains_key(&queue) {
                 known.insert(queue.clone(), lacks_worker(call, &queue).await);
             }
             step.queues_without_worker.extend(known[&queue].then_some(queue));
         }
     }
+    let holds = call.messages().job_holds(ready.iter().map(|(_, job)| job));
+    let holds = holds.await;
+    for (at, job) in ready {
+        if let Some(wait) = holds.get(&job.id) {
+            let queue = job.record.queue_name.into();
+            steps[at].held_by.insert(queue, wait.as_held_by().to_owned());
+        }
+    }
     Ok(())
 }
 
-/// The queues of a step's first ready jobs.
-async fn ready_queues(call: &Call, id: WorkflowId, step: &str) -> Result<BTreeSet<String>, ApiError> {
+/// The first job of each queue among a step's first ready jobs.
+async fn first_ready_jobs(
+    call: &Call,
+    id: WorkflowId,
+    step: &str,
+) -> Result<BTreeMap<String, JobView>, ApiError> {
     let (project, mut page) = (
         call.caller().project(),
         PageRequest {
@@ -135,11 +148,13 @@ async fn ready_queues(call: &Call, id: WorkflowId, step: &str) -> Result<BTreeSe
             .step_jobs(project, id, step, Some(JobState::Ready), &page)
             .await?;
         if !found.items.is_empty() || found.next_cursor.is_none() {
-            return Ok(found
-                .items
-                .into_iter()
-                .map(|it| it.job.record.queue_name.into())
-                .collect());
+            let mut first = BTreeMap::new();
+            for status in found.items {
+                first
+                    .entry(status.job.record.queue_name.to_string())
+                    .or_insert(status.job);
+            }
+            return Ok(first);
         }
         page.cursor = found.next_cursor;
     }
@@ -177,10 +192,7 @@ pub(crate) async fn list_jobs(gateway: Gateway, request: Request) -> Result<Resp
     let (project, page) = (call.caller().project(), call.page()?);
     let (workflow, page) = Box::pin(call.messages().step_jobs(project, id, &step, state, &page)).await?;
     check_queues(&call, &workflow)?;
-    let jobs = page.items.into_iter().map(|status| job::disclose(&call, status));
-    let mut body = wire::JobPage::default();
-    (body.jobs, body.next_cursor) = (jobs.collect(), page.next_cursor);
-    Ok(json::response(StatusCode::OK, &body))
+    Ok(job::page(&call, page, |status| job::disclose(&call, status)).await)
 }
 
 pub(crate) async fn add_jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

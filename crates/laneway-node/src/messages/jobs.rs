@@ -7,6 +7,7 @@ mod dormant;
 pub(super) mod errors;
 pub(crate) mod failures;
 pub(crate) mod find;
+mod held;
 pub(crate) mod list;
 pub(crate) mod names;
 pub(crate) mod packs;

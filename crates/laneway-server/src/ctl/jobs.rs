@@ -161,7 +161,11 @@ impl JobCommand {
             Self::Delete { filter, .. } => return filter.run(Kind::Jobs, client, json, yes).await,
             Self::Wait(args) => {
                 let read = |wait| client.job(&args.id, wait);
-                let job = args.poll(read, |job| job.state.has_ended()).await?;
+                let mut job = args.poll(read, |job| job.state.has_ended()).await?;
+                if job.state == JobState::Ready {
+                    // Only a read without a wait says what holds the job back.
+                    job = read(Duration::ZERO).await.unwrap_or(job);
+                }
                 let report = shown(json, &job, describe_job)?;
                 return match job.state {
                     JobState::Succeeded => Ok(report),
@@ -283,6 +287,7 @@ fn describe_job(job: &Job) -> String {
                 "waiting for",
                 job.waiting_for.map(|wait| wait.as_str().to_owned()).as_ref(),
             ),
+            ("held by", job.held_by.as_ref()),
             (
                 if job.sleeping { "sleeps until" } else { "due" },
                 job.due_at.as_ref(),
@@ -394,13 +399,20 @@ fn job_table(page: &JobPage) -> String {
         table.row([
             job.id.clone(),
             job.queue.clone(),
-            job.state.as_str().to_owned(),
+            state_cell(job),
             job.attempts.to_string(),
             one_line(job.result.as_deref()).unwrap_or_default(),
             job.error.clone().unwrap_or_default(),
         ]);
     }
     table.to_string() + &more(page.next_cursor.as_deref())
+}
+
+fn state_cell(job: &Job) -> String {
+    match &job.held_by {
+        Some(reason) => format!("{} ({reason})", job.state.as_str()),
+        None => job.state.as_str().to_owned(),
+    }
 }
 
 fn more(cursor: Option<&str>) -> String {

@@ -18,7 +18,7 @@ const STATE: Parameter = ("state", Text, "Only those in this state.");
 const WORKERS: Parameter = (
     "workers",
     Boolean,
-    "Also names the queues of ready jobs that have no worker. It asks every node.",
+    "Also names the queues of ready jobs that have no worker or are held back. It asks every node.",
 );
 const JOB_FILTERS: &[Parameter] = &[
     (

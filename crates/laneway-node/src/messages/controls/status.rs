@@ -66,6 +66,14 @@ impl Wait {
         }
     }
 
+    /// Its name in a job's `heldBy`, which is newer and so can tell the two pauses apart.
+    pub fn as_held_by(self) -> &'static str {
+        match self {
+            Self::GroupPaused => "groupPaused",
+            other => other.as_str(),
+        }
+    }
+
     /// The per-key limits that hold back a lane, or any lane of the queue.
     pub(in crate::messages) fn of_keys(
         tables: &MessageTables,
@@ -147,6 +155,14 @@ impl ControlCounts {
         self.throttled_by.sort_unstable();
         self.throttled_by.dedup();
     }
+
+    /// What holds back a visible message that its own partition would deliver.
+    pub(in crate::messages) fn holds(&self, priority: u8) -> Option<Wait> {
+        let limit = self.throttled_by.first().copied();
+        (self.top_priority > Some(priority))
+            .then_some(Wait::Priority)
+            .or_else(|| limit.filter(|limit| *limit < Wait::KeyRate))
+    }
 }
 
 /// The job controls of a peeked message.
@@ -195,6 +211,7 @@ impl ControlView {
             (None, _) => (None, None),
         };
         Some(Self {
+            priority: tables.lane(queue, at.lane)?.name.priority_and_key().0,
             due,
             expires: controls.and_then(|controls| controls.expires()),
             waits_for,
@@ -245,22 +262,8 @@ impl Messages {
         queue: &Queue,
         items: Vec<(Position, PeekedMessage)>,
     ) -> Result<Vec<(PeekedMessage, ControlView)>, RequestError> {
-        let (mut states, mut counts) = (BTreeMap::new(), ControlCounts::default());
-        if self.has_controls() && !items.is_empty() {
-            let positions = items.iter().map(|(position, _)| *position).collect();
-            for (share, found) in
-                Box::pin(self.router.ask_all(ExplainControls(queue.queue_id(), positions))).await?
-            {
-                counts.add(share);
-                states.extend(found);
-            }
-            counts.finish(queue);
-        }
-        let shared_limit = counts
-            .throttled_by
-            .first()
-            .copied()
-            .filter(|limit| *limit < Wait::KeyRate);
+        let positions = items.iter().map(|(position, _)| *position).collect();
+        let (mut states, counts) = self.control_views(queue, positions).await?;
         let items = items.into_iter().map(|(position, mut peeked)| {
             let Header {
                 priority, unique_key, ..
@@ -271,13 +274,38 @@ impl Messages {
                 ..states.remove(&position).unwrap_or_default()
             };
             if peeked.state == MessageState::Visible && state.waits_for.is_none() {
-                state.waits_for = (counts.top_priority > Some(priority))
-                    .then_some(Wait::Priority)
-                    .or(shared_limit);
+                state.waits_for = counts.holds(priority);
             }
             (peeked, state)
         });
         Ok(items.collect())
+    }
+
+    /// What the partitions know about these messages, and the counts for [`ControlCounts::holds`].
+    pub(in crate::messages) async fn control_views(
+        &self,
+        queue: &Queue,
+        positions: Vec<Position>,
+    ) -> Result<(BTreeMap<Position, ControlView>, ControlCounts), RequestError> {
+        let (mut states, mut counts) = (BTreeMap::new(), ControlCounts::default());
+        if !self.has_controls() || positions.is_empty() {
+            return Ok((states, counts));
+        }
+        // Without priorities or a limit on the whole queue, a message's own partition knows everything.
+        let slot = positions[0].lane.slot();
+        let is_local = !queue.needs_grants() && positions.iter().all(|at| at.lane.slot() == slot);
+        let explain = ExplainControls(queue.queue_id(), positions);
+        let shares = if is_local {
+            vec![Box::pin(self.router.at_slot(slot, explain)).await?]
+        } else {
+            Box::pin(self.router.ask_all(explain)).await?
+        };
+        for (share, found) in shares {
+            counts.add(share);
+            states.extend(found);
+        }
+        counts.finish(queue);
+        Ok((states, counts))
     }
 
     /// How long this node has seen each current limit hold back messages, since it started.

@@ -5,7 +5,7 @@ use clap::Args;
 use laneway_client::wire::workflows::{JobNames, JobPage, JobState, Percentiles};
 use laneway_client::{Client, JobQuery};
 
-use super::{Paging, more};
+use super::{Paging, more, state_cell};
 use crate::ctl::overview::gap_lines;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
@@ -48,7 +48,7 @@ fn job_table(page: &JobPage) -> String {
             job.id.clone(),
             job.queue.clone(),
             job.name.clone().unwrap_or_default(),
-            job.state.as_str().to_owned(),
+            state_cell(job),
             job.attempts.to_string(),
             job.ended_at.as_ref().unwrap_or(&job.sent_at).clone(),
             job.duration.map(seconds).unwrap_or_default(),
