@@ -80,7 +80,7 @@ pub use handle::Queue;
 pub use jobs::DeleteRecordsQuery;
 pub use jobs::handle::{JobError, JobHandle, WorkflowHandle};
 pub use jobs::named::{Call, NamedJob};
-pub use jobs::records::JobQuery;
+pub use jobs::records::{JobAction, JobQuery};
 pub use jobs::workflow::{Step, Workflow};
 pub use journal::JournalDump;
 pub use laneway_wire as wire;

@@ -1,5 +1,6 @@
 // Confirms the changes that a view offers, and sends them to the public API.
 
+import { inBatches } from './batches.mjs';
 import { all } from './dom.mjs';
 import { bodyOf, fill } from './form.mjs';
 import { navigate, refresh, shownProject } from './navigation.mjs';
@@ -20,6 +21,7 @@ import { messageOf, request } from './session.mjs';
  * @property {string} [then] The view to open afterwards.
  * @property {boolean} [selection] Applies to the checked dead letters.
  * @property {Call & Preview} [preview] A read or dry run whose response fills the dialog.
+ * @property {string} [ifNone] Makes it an action on the jobs that match a filter, and is what to say if none do.
  * @property {Call} [next] Sent once the action has succeeded.
  *
  * @typedef {Call & Details} Action
@@ -44,6 +46,7 @@ export async function start(button) {
   const template = button.querySelector('template');
   document.body.ariaBusy = 'true';
   try {
+    if (template && action.ifNone) return await confirmBatches(action, document.importNode(template.content, true));
     if (template) return await confirm(action, document.importNode(template.content, true));
     await send(action);
     await finish(action);
@@ -98,6 +101,58 @@ async function submit(action, form) {
     alert.textContent = messageOf(error);
     alert.hidden = button.disabled = false;
   }
+}
+
+/**
+ * Counts the matching jobs, and asks. Jobs that come after the count are left out.
+ * @param {Action} action
+ * @param {DocumentFragment} content
+ */
+async function confirmBatches(action, content) {
+  const [form] = all('form', HTMLFormElement, content);
+  const { href } = location;
+  const isWanted = () => location.href === href && !dialog.open;
+  const counted = await inBatches(action.path, { dryRun: 'true' }, ({ matched }) => {
+    say(`Counting: ${matched.toLocaleString('en')} so far`, 'good');
+    return isWanted();
+  });
+  toast.textContent = toast.className = '';
+  if (counted.stopped || !isWanted()) return;
+  if (!counted.newestAt) throw new Error(action.ifNone);
+  const until = counted.newestAt;
+  fill(form, {}, counted);
+  form.addEventListener('submit', () => submitBatches(action, form, until, counted.matched));
+  dialog.replaceChildren(form);
+  dialog.showModal();
+}
+
+/**
+ * Closing the dialog stops the action after its current batch.
+ * @param {Action} action
+ * @param {HTMLFormElement} form
+ * @param {string} until
+ * @param {number} count
+ */
+async function submitBatches(action, form, until, count) {
+  const [button] = all('[type=submit]', HTMLButtonElement, form);
+  const [bar] = all('progress', HTMLProgressElement, form);
+  button.disabled = true;
+  Object.assign(bar, { hidden: false, max: count, value: 0 });
+  /** @param {number} done */
+  const summary = (done) => `${action.done} ${done.toLocaleString('en')} of ${count.toLocaleString('en')}`;
+  let doneSoFar = 0;
+  try {
+    const { done, stopped } = await inBatches(action.path, { until }, (total) => {
+      [bar.value, doneSoFar] = [total.matched, total.done];
+      return form.isConnected && dialog.open;
+    });
+    const rest = stopped ? ', and then stopped' : '. The others had changed meanwhile or could not be changed';
+    say(summary(done) + (done < count ? rest : ''), stopped ? 'bad' : 'good');
+  } catch (error) {
+    say(`${summary(doneSoFar)}, and then failed: ${messageOf(error)}`, 'bad');
+  }
+  if (form.isConnected) dialog.close();
+  await refresh();
 }
 
 /**

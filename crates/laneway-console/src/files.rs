@@ -11,6 +11,7 @@ macro_rules! embed {
 
 pub(crate) const FILES: &[(&str, &str)] = embed![
     "assets/actions.mjs",
+    "assets/batches.mjs",
     "assets/components.css",
     "assets/dom.mjs",
     "assets/form.mjs",
@@ -37,6 +38,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/find.html",
     "templates/job.html",
     "templates/jobs.html",
+    "templates/jobs/actions.html",
     "templates/jobs/list.html",
     "templates/jobs/names.html",
     "templates/jobs/timeline.html",

@@ -2,7 +2,9 @@
 //! An id does not say which queues it involves, so the caller's queue patterns are checked against the
 //! record.
 
+pub(crate) mod actions;
 pub(crate) mod delete;
+mod filter;
 pub(crate) mod job;
 pub(crate) mod list;
 mod params;

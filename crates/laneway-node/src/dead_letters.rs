@@ -7,6 +7,7 @@
 mod coordinator;
 pub(crate) mod failures;
 pub(crate) mod filter;
+mod jobs;
 pub(crate) mod lanes;
 pub(crate) mod listing;
 pub(crate) mod messages;

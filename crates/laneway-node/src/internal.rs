@@ -118,12 +118,14 @@ pub mod jobs {
     pub use laneway_core::internal::jobs::*;
 
     pub use crate::messages::history::{FailingName, JobFigures};
+    pub use crate::messages::jobs::actions::{JobAction, MatchedJobs};
     pub use crate::messages::jobs::context::JobContext;
     pub use crate::messages::jobs::delete::DeletedBatch;
     pub use crate::messages::jobs::failures::{Failures, FrequentError};
     pub use crate::messages::jobs::find::JobLabel;
     pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+    pub use crate::messages::jobs::select::JobSelection;
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
 }
 

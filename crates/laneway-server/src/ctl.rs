@@ -203,7 +203,9 @@ impl CtlCommand {
             Self::Tyo(command) => command.question(),
             Self::Archive(command) => command.question(),
             Self::Cluster(command) => command.question(client).await?,
-            Self::Job(jobs::JobCommand::Cancel { id }) => Some(format!("Cancel the job {id:?}?")),
+            Self::Job(jobs::JobCommand::Cancel { id: Some(id), .. }) => {
+                Some(format!("Cancel the job {id:?}?"))
+            }
             Self::Workflow(jobs::WorkflowCommand::Cancel { id }) => {
                 Some(format!("Cancel the workflow {id:?}?"))
             }

@@ -463,6 +463,23 @@ pub struct AddedJob {
     pub duplicate: bool,
 }
 
+/// One batch of the jobs that match a filter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct MatchedJobs {
+    /// The jobs that match, and to which the action applies. It can be 0 before the last batch.
+    pub matched: u64,
+    /// Those of them that were changed: none in a count or dry run. The others had changed meanwhile, or are
+    /// dead letters that cannot return now.
+    pub done: u64,
+    /// When the newest of them ended, or else was sent; null if none match. Give a dry run's first one as
+    /// `until`, to leave out the jobs that come after it.
+    pub newest_at: Option<String>,
+    /// The `cursor` of the next batch; null after the last.
+    pub next_cursor: Option<String>,
+}
+
 /// One batch of a deletion of finished jobs or workflows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -1,12 +1,13 @@
-//! Listing jobs, their figures by name, and deleting one. All need feature level 5.
+//! Listing and counting jobs, acting on many, their figures by name, and deleting one. All need feature
+//! level 5 unless noted.
 
-use laneway_wire::workflows::{JobNames, JobPage, JobState};
+use laneway_wire::workflows::{JobNames, JobPage, JobState, MatchedJobs};
 
-use super::{JOBS, page_path, path};
-use crate::path::push_query;
+use super::{JOBS, path};
+use crate::path::{push_given, push_query};
 use crate::{Client, ClientError};
 
-/// Which jobs to list.
+/// Which jobs to list, count or act on.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct JobQuery {
@@ -20,23 +21,73 @@ pub struct JobQuery {
     pub since: Option<String>,
     /// The `next_cursor` of the previous page.
     pub cursor: Option<String>,
+    /// Only those of this tenant.
+    pub group: Option<String>,
+    /// Only those whose error contains this text, in any case.
+    pub error: Option<String>,
+    /// Like `since`, for the latest time.
+    pub until: Option<String>,
+}
+
+impl JobQuery {
+    fn path(&self, mut path: String) -> String {
+        push_given(
+            &mut path,
+            [
+                ("queue", self.queue.as_deref()),
+                ("name", self.name.as_deref()),
+                ("groupId", self.group.as_deref()),
+                ("state", self.state.map(JobState::as_str)),
+                ("error", self.error.as_deref()),
+                ("since", self.since.as_deref()),
+                ("until", self.until.as_deref()),
+                ("cursor", self.cursor.as_deref()),
+            ],
+        );
+        path
+    }
+}
+
+/// What to do to the jobs that match a [`JobQuery`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobAction {
+    /// Cancels those that have not ended.
+    Cancel,
+    /// Ends the backoff of those that wait for a retry.
+    RunNow,
+    /// Replays those that are dead letters.
+    Replay,
 }
 
 impl Client {
     /// Lists up to `limit` jobs, newest first, without their arguments, progress and results.
     pub async fn jobs(&self, query: &JobQuery, limit: usize) -> Result<JobPage, ClientError> {
-        let state = query.state.map(JobState::as_str);
-        let mut path = page_path(JOBS.to_owned(), state, limit, query.cursor.as_deref());
-        for (name, value) in [
-            ("queue", &query.queue),
-            ("name", &query.name),
-            ("since", &query.since),
-        ] {
-            if let Some(value) = value {
-                push_query(&mut path, name, value);
-            }
-        }
+        let mut path = query.path(JOBS.to_owned());
+        push_query(&mut path, "limit", &limit.to_string());
         self.get(&path).await
+    }
+
+    /// Counts one batch of matching jobs. Needs feature level 8.
+    pub async fn count_jobs(&self, query: &JobQuery) -> Result<MatchedJobs, ClientError> {
+        self.get(&query.path("/v1/job-count".to_owned())).await
+    }
+
+    /// Acts on one batch of matching jobs, or in a dry run counts it. Needs feature level 8.
+    pub async fn act_on_jobs(
+        &self,
+        action: JobAction,
+        query: &JobQuery,
+        dry_run: bool,
+    ) -> Result<MatchedJobs, ClientError> {
+        let verb = match action {
+            JobAction::Cancel => "cancel",
+            JobAction::RunNow => "run-now",
+            JobAction::Replay => "replay",
+        };
+        let mut path = query.path(path("/v1/job-actions", &[verb]));
+        push_given(&mut path, [("dryRun", dry_run.then_some("true"))]);
+        self.post(&path, &serde_json::Map::new()).await
     }
 
     /// The counts and times of the jobs that ended in a queue within the last hour, by name.

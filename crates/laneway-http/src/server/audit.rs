@@ -22,9 +22,12 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
     match route.permission {
         // Its queues are in the body, so its handler records it.
         Permission::Peek if path == "/api/v1/fetch" => None,
-        // It shows no payloads or results.
-        Permission::Peek if path == "/v1/workflows" => None,
-        Permission::Send if path == "/v1/jobs/{id}/cancel" => Some(AuditAction::CancelJob),
+        // They show no payloads or results.
+        Permission::Peek if matches!(path, "/v1/workflows" | "/v1/job-count") => None,
+        Permission::Send if matches!(path, "/v1/jobs/{id}/cancel" | "/v1/job-actions/cancel") => {
+            Some(AuditAction::CancelJob)
+        }
+        Permission::RedrivesStart if path == "/v1/job-actions/run-now" => Some(AuditAction::RunJobsNow),
         Permission::Send if path == "/v1/jobs/{id}/wake" => Some(AuditAction::WakeJob),
         Permission::Send if path == "/v1/workflows/{id}/cancel" => Some(AuditAction::CancelWorkflow),
         // Without a caller to name, reads of lane queues stay free of writes.

@@ -1,61 +1,23 @@
 //! Listing jobs, and their figures by name.
 
-use std::time::Duration;
-
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::internal::Window;
-use laneway_node::internal::jobs::{JobFilter, NameCounts, Times};
-use laneway_node::messages::WallTime;
-use laneway_wire::input::duration;
+use laneway_node::internal::jobs::{NameCounts, Times};
 use laneway_wire::workflows as wire;
 
-use super::{job, params, view};
+use super::{filter, job, view};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::job_state::job_state;
-use crate::names::quoted;
-use crate::queues::call::Call;
+use crate::queues::call::{Call, PAGING};
 use crate::{history, json, stamp};
 
-const PARAMETERS: &[&str] = &["queue", "name", "state", "since", "limit", "cursor"];
-
 pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(gateway, request, PARAMETERS).await?;
-    let filter = JobFilter {
-        project: call.caller().project().to_owned(),
-        queue: params::queue_name(&call).await?,
-        name: call.query.text("name").map(str::to_owned),
-        state: params::state(&call, &view::JOB_STATES, job_state)?,
-        since: since(&call)?,
-        before: None,
-    };
-    let mut page = call.messages().jobs(filter, &call.page()?).await?;
-    page.items
-        .retain(|status| call.caller().can_access(&status.job.record.queue_name));
+    let call = Call::read(gateway, request, &[filter::PARAMETERS, PAGING].concat()).await?;
+    let (selection, page) = (filter::selection(&call).await?, call.page()?);
+    let page = call.messages().selected_jobs(selection, &page).await?;
     Ok(job::page(&call, page, view::job).await)
-}
-
-fn since(call: &Call) -> Result<WallTime, ApiError> {
-    let Some(text) = call.query.text("since") else {
-        return Ok(WallTime(0));
-    };
-    let ago = || {
-        let seconds = u64::try_from(duration(text, Duration::from_secs(1))?).ok()?;
-        Some(WallTime(
-            call.messages()
-                .now()
-                .0
-                .saturating_sub(seconds.saturating_mul(1_000_000)),
-        ))
-    };
-    ago().or_else(|| stamp::parse(text)).ok_or_else(|| {
-        ApiError::bad_request(format!(
-            "since must be an RFC 3339 time or an age such as 1h, not {}",
-            quoted(text)
-        ))
-    })
 }
 
 pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

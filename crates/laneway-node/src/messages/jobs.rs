@@ -1,10 +1,11 @@
 //! Jobs, which are messages with a record: describing, reading, awaiting, listing, counting, cancelling and
 //! deleting them.
 
+pub(crate) mod actions;
 pub(crate) mod context;
 pub(crate) mod delete;
 mod dormant;
-pub(super) mod errors;
+pub(crate) mod errors;
 pub(crate) mod failures;
 pub(crate) mod find;
 mod held;
@@ -14,6 +15,7 @@ pub(crate) mod packs;
 pub(crate) mod records;
 pub(crate) mod request;
 pub(crate) mod restore;
+pub(crate) mod select;
 pub(crate) mod sleep;
 mod wait;
 mod wake;

@@ -215,6 +215,7 @@ verbs! {
         183, level 8: dead_letters::step::InErrorGroup<dead_letters::step::Step> => dead_letters,
         184, level 8: messages::peek_scan::ScanStuck => replicas,
         190, level ANY: messages::subscriptions::status::ReadStatuses => messages,
+        187, level 8: messages::jobs::list::ListOpenJobs => replicas,
         197, level 7: messages::jobs::records::ReadLargeJob => replicas,
         198, level 7: messages::jobs::sleep::SleepJobs => replicas,
         199, level 7: messages::jobs::find::FindUnique => replicas,

@@ -1,5 +1,6 @@
 //! `laneway ctl job` and `laneway ctl workflow`
 
+mod actions;
 mod delete;
 mod list;
 
@@ -10,11 +11,12 @@ use clap::{Args, Subcommand};
 use laneway_client::wire::workflows::{
     Job, JobPage, JobState, WakeRequest, Workflow, WorkflowPage, WorkflowState,
 };
-use laneway_client::{Client, ClientError};
+use laneway_client::{Client, ClientError, JobAction};
 use serde_json::value::RawValue;
 
+use self::actions::ActionArgs;
 use self::delete::{DeleteArgs, Kind};
-use self::list::{ListArgs, seconds};
+use self::list::{FilterArgs, ListArgs, seconds};
 use super::facts::add_facts;
 use super::retry::{POLL_INTERVAL, random_id, retrying};
 use super::table::Table;
@@ -28,6 +30,8 @@ const LONG_POLL: Duration = Duration::from_secs(20);
 pub(super) enum JobCommand {
     /// List jobs, newest first.
     List(ListArgs),
+    /// Count the jobs that match a filter.
+    Count(FilterArgs),
     /// Show the counts, times and errors of the last hour's jobs, by name.
     Names {
         queue: String,
@@ -55,8 +59,18 @@ pub(super) enum JobCommand {
         #[arg(value_parser = json_value, allow_negative_numbers = true)]
         value: Option<Box<RawValue>>,
     },
-    /// Cancel a job, also a running one. If it is a dead letter, that is deleted.
-    Cancel { id: String },
+    /// Cancel a job, or all that match a filter and have not ended. Running ones are cancelled too.
+    Cancel {
+        /// Only this job. If it is a dead letter, that is deleted.
+        #[arg(conflicts_with_all = ["queue", "name", "group", "error", "state", "since", "until", "all", "dry_run"])]
+        id: Option<String>,
+        #[command(flatten)]
+        many: ActionArgs,
+    },
+    /// End the backoff of the jobs that match a filter. They keep their ids and their counts of attempts.
+    RunNow(ActionArgs),
+    /// Replay the dead jobs that match a filter. They keep their ids, and get all their attempts again.
+    Replay(ActionArgs),
     /// Delete finished jobs with their results, to free memory and quota. A workflow's jobs go only with it.
     Delete {
         /// Only this job.
@@ -119,21 +133,21 @@ pub(super) struct Paging {
 
 impl JobCommand {
     pub(super) fn changes(&self) -> bool {
-        matches!(
-            self,
-            Self::Cancel { .. }
-                | Self::Wake { .. }
-                | Self::Delete {
-                    filter: DeleteArgs { dry_run: false, .. },
-                    ..
-                }
-        )
+        match self {
+            Self::Cancel { many, .. } | Self::RunNow(many) | Self::Replay(many) => !many.dry_run,
+            Self::Delete { filter, .. } => !filter.dry_run,
+            other => matches!(other, Self::Wake { .. }),
+        }
     }
 
     pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         let job = match self {
             Self::Get { id } => client.job(id, Duration::ZERO).await?,
-            Self::Cancel { id } => client.cancel_job(id).await?,
+            Self::Cancel { id: Some(id), .. } => client.cancel_job(id).await?,
+            Self::Cancel { many, .. } => return many.run(JobAction::Cancel, client, json, yes).await,
+            Self::RunNow(many) => return many.run(JobAction::RunNow, client, json, yes).await,
+            Self::Replay(many) => return many.run(JobAction::Replay, client, json, yes).await,
+            Self::Count(filter) => return actions::count(filter, client, json).await,
             Self::Find {
                 queue,
                 unique_key,

@@ -70,15 +70,22 @@ pub(super) fn json_line(value: &impl Serialize) -> Result<String> {
 
 /// Drawn only if standard error is a terminal, and erased when dropped.
 pub(super) fn progress(total: Option<u64>) -> ProgressBar {
+    progress_of("messages", total)
+}
+
+/// Like [`progress`], for other things than messages.
+pub(super) fn progress_of(things: &'static str, total: Option<u64>) -> ProgressBar {
     let (bar, template) = match total {
         Some(total) => (
             ProgressBar::new(total),
-            "{bar:30} {pos}/{len} messages, {eta} left {wide_msg}",
+            "{bar:30} {pos}/{len} {prefix}, {eta} left {wide_msg}",
         ),
-        None => (ProgressBar::no_length(), "{spinner} {pos} messages"),
+        None => (ProgressBar::no_length(), "{spinner} {pos} {prefix}"),
     };
     let style = ProgressStyle::with_template(template).expect("both templates are valid");
-    bar.with_style(style).with_finish(ProgressFinish::AndClear)
+    bar.with_style(style)
+        .with_prefix(things)
+        .with_finish(ProgressFinish::AndClear)
 }
 
 fn has_terminal() -> bool {

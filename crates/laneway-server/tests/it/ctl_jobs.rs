@@ -69,6 +69,24 @@ async fn sleeping_job_is_found_spared_by_a_purge_and_woken() {
 }
 
 #[test]
+fn jobs_are_counted_and_cancelled_by_a_filter() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q");
+    for name in ["a", "a", "b"] {
+        ctl.ok(&format!("queue send q x --attribute job={name} --keep 1h"));
+    }
+    ctl.ok("queue update q --pause");
+    assert!(ctl.ok("job list --name b").contains("ready (paused)"));
+    assert!(ctl.run(2, "job cancel --yes", "").contains("--all"));
+    ctl.run(2, "job cancel 1 --queue q", "");
+    assert!(ctl.run(2, "job cancel --name a", "").contains("cancel 2 job(s)"));
+    assert_eq!(ctl.ok("job cancel --all --dry-run"), "would cancel 3 job(s)\n");
+    assert_eq!(ctl.ok("job cancel --name a --yes"), "cancelled 2 job(s)\n");
+    assert_eq!(ctl.ok("job count --state ready"), "1\n");
+    assert_eq!(ctl.json("job replay --queue q")["matched"], 0);
+}
+
+#[test]
 fn message_is_shown_and_replayed_by_its_id() {
     let ctl = Ctl::start();
     ctl.ok("queue create dead");

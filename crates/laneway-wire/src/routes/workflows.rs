@@ -5,8 +5,8 @@ use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, WakeRequest, Workflow,
-    WorkflowPage, WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, MatchedJobs, WakeRequest,
+    Workflow, WorkflowPage, WorkflowRequest,
 };
 
 const WAIT: Parameter = (
@@ -20,22 +20,32 @@ const WORKERS: Parameter = (
     Boolean,
     "Also names the queues of ready jobs that have no worker or are held back. It asks every node.",
 );
-const JOB_FILTERS: &[Parameter] = &[
-    (
-        "queue",
-        Text,
-        "Only those of this queue, which may have been deleted.",
-    ),
-    ("name", Text, "Only those with this name."),
-    STATE,
-    (
-        "since",
-        Text,
-        "Only those that ended, or else were sent, since this RFC 3339 time or within an age such as 1h.",
-    ),
-    LIMIT,
-    CURSOR,
-];
+const QUEUE: Parameter = (
+    "queue",
+    Text,
+    "Only those of this queue, which may have been deleted.",
+);
+const NAME: Parameter = ("name", Text, "Only those with this name.");
+const GROUP: Parameter = ("groupId", Text, "Only those of this tenant.");
+const ERROR: Parameter = (
+    "error",
+    Text,
+    "Only those whose error contains this text, in any case.",
+);
+const SINCE: Parameter = (
+    "since",
+    Text,
+    "Only those that ended, or else were sent, since this RFC 3339 time or within an age such as 1h.",
+);
+const UNTIL: Parameter = (
+    "until",
+    Text,
+    "Only those that ended, or else were sent, up to this RFC 3339 time or at least an age such as 1h ago.",
+);
+const DRY_RUN: Parameter = ("dryRun", Boolean, "Only counts.");
+const JOB_LISTING: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, LIMIT, CURSOR];
+const JOB_COUNT: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, CURSOR];
+const JOB_ACTION: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, DRY_RUN, CURSOR];
 const UNIQUE_KEY: &[Parameter] = &[
     ("uniqueKey", Text, "The key. Required."),
     ("groupId", Text, "The group that the job was sent with, if any."),
@@ -51,7 +61,7 @@ const DELETION: &[Parameter] = &[
         Number,
         "Only those that ended at least this many seconds ago. Default 0.",
     ),
-    ("dryRun", Boolean, "Only counts."),
+    DRY_RUN,
     CURSOR,
 ];
 
@@ -59,7 +69,16 @@ const DELETION: &[Parameter] = &[
 #[macro_export]
 macro_rules! workflows_routes { ($expand:ident) => { $expand! {
     get "/v1/jobs" => workflows::list::jobs, Peek, "jobs",
-        doc("List jobs, newest first, without their values").query(JOB_FILTERS).json::<JobPage>();
+        doc("List jobs, newest first, without their values").query(JOB_LISTING).json::<JobPage>();
+    get "/v1/job-count" => workflows::actions::count, Peek, "jobs",
+        doc("Count a batch of the jobs that match a filter").query(JOB_COUNT).json::<MatchedJobs>();
+    // Not below /v1/jobs, where a cancel with an empty id could reach them.
+    post "/v1/job-actions/cancel" => workflows::actions::cancel, Send, "jobs",
+        doc("Cancel a batch of the matching jobs that have not ended; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();
+    post "/v1/job-actions/run-now" => workflows::actions::run_now, RedrivesStart, "jobs",
+        doc("End the backoff of a batch of matching jobs; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();
+    post "/v1/job-actions/replay" => workflows::actions::replay, RedrivesStart, "jobs",
+        doc("Replay the dead letters of a batch of matching jobs; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();
     get "/v1/queues/{id}/job-names" => workflows::list::names, QueuesList, "jobs",
         doc("Get the counts, times and errors of the last hour's or day's jobs, by name").query(&[WINDOW]).json::<JobNames>();
     delete "/v1/jobs/{id}" => workflows::job::delete, Purge, "jobs",

@@ -1,5 +1,6 @@
 //! Jobs with records, and workflows.
 
+mod actions;
 mod held;
 mod history;
 mod named;

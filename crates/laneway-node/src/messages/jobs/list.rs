@@ -17,7 +17,10 @@ use crate::messages::{Error, Messages, Page, PageRequest, WallTime, validate};
 use crate::routing::AtLeader;
 
 /// Room for a job without its values, with a long error.
-const LISTED_JOB_BYTES: u64 = 8 << 10;
+pub(super) const LISTED_JOB_BYTES: u64 = 8 << 10;
+
+/// However many partitions share a scan, each may return this many jobs, since one may hold them all.
+const PARTITION_JOBS_MIN: usize = 100;
 
 #[doc(hidden)]
 impl Messages {
@@ -25,8 +28,7 @@ impl Messages {
     pub fn jobs<'a>(&'a self, mut filter: JobFilter, page: &'a PageRequest) -> Response<'a, Page<JobStatus>> {
         Box::pin(async move {
             let cursor: Option<String> = validate::page(page).map_err(failed)?;
-            let parse = |text: String| parse_cursor(&text).ok_or_else(|| failed(Error::invalid_cursor()));
-            filter.before = cursor.map(parse).transpose()?;
+            resume(&mut filter, cursor.as_deref())?;
             self.router
                 .require_level(FeatureLevel::RELEASE_0_5, "listing jobs")
                 .await?;
@@ -35,10 +37,42 @@ impl Messages {
             let (jobs, end) = merge(self.router.ask_all(ListJobs(filter, limit)).await?, limit);
             let items: Vec<JobStatus> = jobs.into_iter().map(|(_, job)| job.into()).collect();
             grant.keep(items.iter().map(JobStatus::bytes).sum());
-            let next_cursor = end.map(|(time, id)| format!("{}.{id}", time.0));
+            let next_cursor = end.map(format_cursor);
             Ok(Page { items, next_cursor })
         })
     }
+}
+
+impl Messages {
+    /// Up to `limit` jobs, for which the caller has reserved memory. `only_open` needs feature level 8.
+    pub(super) async fn scan_jobs(
+        &self,
+        filter: &JobFilter,
+        only_open: bool,
+        limit: usize,
+    ) -> Result<Listed<FullJob>, RequestError> {
+        let share = limit / usize::from(self.router.slots().count());
+        let list = ListJobs(filter.clone(), share.max(PARTITION_JOBS_MIN).min(limit));
+        let lists = if only_open {
+            Box::pin(self.router.ask_all(ListOpenJobs(list))).await?
+        } else {
+            Box::pin(self.router.ask_all(list)).await?
+        };
+        Ok(merge(lists, limit))
+    }
+}
+
+/// Narrows the filter to the jobs after the cursor.
+pub(super) fn resume(filter: &mut JobFilter, cursor: Option<&str>) -> Result<(), RequestError> {
+    if let Some(text) = cursor {
+        let key = parse_cursor(text).ok_or_else(|| failed(Error::invalid_cursor()))?;
+        filter.before = Some(filter.before.map_or(key, |before| before.min(key)));
+    }
+    Ok(())
+}
+
+pub(super) fn format_cursor((time, id): JobKey) -> String {
+    format!("{}.{id}", time.0)
 }
 
 fn parse_cursor(text: &str) -> Option<JobKey> {
@@ -67,11 +101,39 @@ impl AtLeader for ListJobs {
     type Answer = Listed<FullJob>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        self.list(replicas, group, false).await
+    }
+}
+
+/// Needs feature level 8.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListOpenJobs(ListJobs);
+
+impl AtLeader for ListOpenJobs {
+    const WRITES: bool = false;
+    type Answer = Listed<FullJob>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        self.0.list(replicas, group, true).await
+    }
+}
+
+impl ListJobs {
+    async fn list(
+        self,
+        replicas: &Replicas,
+        group: PartitionId,
+        only_open: bool,
+    ) -> Result<Listed<FullJob>, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
         let name = self.0.name.clone();
         let listed = leader.query(move |tables, now| {
-            let (mut jobs, end) = tables.list_jobs(&self.0, self.1, now.wall);
+            let (mut jobs, end) = if only_open {
+                tables.list_open_jobs(&self.0, self.1, now.wall)
+            } else {
+                tables.list_jobs(&self.0, self.1, now.wall)
+            };
             for (_, located) in &mut jobs {
                 if let Located::Record(job) = located {
                     job.wait = tables.job_wait(job, now);

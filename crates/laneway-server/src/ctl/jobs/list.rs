@@ -10,29 +10,53 @@ use crate::ctl::overview::gap_lines;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
 
-#[derive(Debug, Args)]
-pub(crate) struct ListArgs {
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct FilterArgs {
     /// Only those of this queue, which may have been deleted.
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
     /// Only those with this name.
     #[arg(long)]
     name: Option<String>,
+    /// Only those of this tenant.
+    #[arg(long)]
+    group: Option<String>,
+    /// Only those whose error contains this text, in any case.
+    #[arg(long, value_name = "TEXT")]
+    error: Option<String>,
     /// Only those that are waiting, ready, running, succeeded, failed, cancelled or skipped.
     #[arg(long)]
     state: Option<JobState>,
     /// Only those that ended, or else were sent, within an age such as 24h or since an RFC 3339 time.
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
+    /// Only those that ended, or else were sent, at least an age such as 1h ago or up to an RFC 3339 time.
+    #[arg(long, value_name = "WHEN")]
+    until: Option<String>,
+}
+
+impl FilterArgs {
+    pub(super) fn query(&self) -> JobQuery {
+        let mut query = JobQuery::default();
+        (query.queue, query.name, query.state) = (self.queue.clone(), self.name.clone(), self.state);
+        (query.group, query.error) = (self.group.clone(), self.error.clone());
+        (query.since, query.until) = (self.since.clone(), self.until.clone());
+        query
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    filter: FilterArgs,
     #[command(flatten)]
     paging: Paging,
 }
 
 impl ListArgs {
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
-        let mut query = JobQuery::default();
-        (query.queue, query.name, query.state) = (self.queue.clone(), self.name.clone(), self.state);
-        (query.since, query.cursor) = (self.since.clone(), self.paging.cursor.clone());
+        let mut query = self.filter.query();
+        query.cursor.clone_from(&self.paging.cursor);
         shown(json, &client.jobs(&query, self.paging.limit).await?, job_table)
     }
 }

@@ -42,6 +42,30 @@ impl MessageTables {
     /// A packed job may have another name than the filter's, which only its frame can tell.
     #[doc(hidden)]
     pub fn list_jobs(&self, filter: &JobFilter, limit: usize, now: WallTime) -> Listed<Located> {
+        let states = filter.state.as_slice();
+        self.list_in_states(filter, states, limit, now)
+    }
+
+    /// The jobs that have not ended, whatever the filter's state. It visits no finished record.
+    #[doc(hidden)]
+    pub fn list_open_jobs(&self, filter: &JobFilter, limit: usize, now: WallTime) -> Listed<Located> {
+        // Open jobs of all three states share their groups.
+        let filter = JobFilter {
+            state: Some(JobState::Ready),
+            ..filter.clone()
+        };
+        let states = [JobState::Waiting, JobState::Ready, JobState::Running];
+        self.list_in_states(&filter, &states, limit, now)
+    }
+
+    /// With no `states`, a record may have any.
+    fn list_in_states(
+        &self,
+        filter: &JobFilter,
+        states: &[JobState],
+        limit: usize,
+        now: WallTime,
+    ) -> Listed<Located> {
         let mut sources: Vec<_> = self.sources_of(filter).map(Iterator::peekable).collect();
         let heads = sources.iter_mut().enumerate();
         let mut heads: BinaryHeap<_> = heads.filter_map(|(at, it)| Some((it.peek()?.0, at))).collect();
@@ -54,7 +78,7 @@ impl MessageTables {
             let packed = sources[at].next().and_then(|(_, packed)| packed);
             heads.extend(sources[at].peek().map(|(key, _)| (*key, at)));
             let located = match packed {
-                None => self.matching_record(key.1, filter, now),
+                None => self.matching_record(key.1, filter, states, now),
                 Some((_, job)) if name_hash.is_some_and(|hash| !job.may_be_named(hash)) => None,
                 Some((number, job)) => {
                     let pack = &self.packs[&number];
@@ -70,13 +94,17 @@ impl MessageTables {
         (found, last)
     }
 
-    fn matching_record(&self, id: JobId, filter: &JobFilter, now: WallTime) -> Option<Located> {
+    fn matching_record(
+        &self,
+        id: JobId,
+        filter: &JobFilter,
+        states: &[JobState],
+        now: WallTime,
+    ) -> Option<Located> {
         let record = self.live_record(id, now)?;
         let matches = filter.includes_queue(&record.project, &record.queue_name)
             && filter.name.as_ref().is_none_or(|name| name == record.name())
-            && filter
-                .state
-                .is_none_or(|state| state == self.job_state(&record, now));
+            && (states.is_empty() || states.contains(&self.job_state(&record, now)));
         let view = matches.then(|| self.job_view(id, now)).flatten()?;
         Some(Located::Record(Box::new(view)))
     }

@@ -1,0 +1,58 @@
+//! The query parameters that select jobs, for listing, counting and acting.
+
+use std::time::Duration;
+
+use laneway_node::internal::jobs::{JobFilter, JobId, JobSelection};
+use laneway_node::messages::WallTime;
+use laneway_wire::input::duration;
+
+use super::{params, view};
+use crate::error::ApiError;
+use crate::job_state::job_state;
+use crate::names::quoted;
+use crate::queues::call::Call;
+use crate::stamp;
+
+pub(super) const PARAMETERS: &[&str] = &["queue", "name", "groupId", "state", "error", "since", "until"];
+
+const ERROR_CHARS_MAX: usize = 256;
+
+pub(super) async fn selection(call: &Call) -> Result<JobSelection, ApiError> {
+    let error = call.query.text("error");
+    if error.is_some_and(|text| text.chars().count() > ERROR_CHARS_MAX) {
+        return Err(ApiError::bad_request(format!(
+            "error can have at most {ERROR_CHARS_MAX} characters"
+        )));
+    }
+    let filter = JobFilter {
+        project: call.caller().project().to_owned(),
+        queue: params::queue_name(call).await?,
+        name: call.query.text("name").map(str::to_owned),
+        state: params::state(call, &view::JOB_STATES, job_state)?,
+        since: time(call, "since")?.unwrap_or(WallTime(0)),
+        before: time(call, "until")?.map(|until| (WallTime(until.0.saturating_add(1)), JobId(0))),
+    };
+    Ok(JobSelection {
+        filter,
+        error: error.map(str::to_lowercase),
+        group: call.query.text("groupId").map(str::to_owned),
+        caller: call.caller().clone(),
+    })
+}
+
+fn time(call: &Call, name: &str) -> Result<Option<WallTime>, ApiError> {
+    let Some(text) = call.query.text(name) else {
+        return Ok(None);
+    };
+    let ago = || {
+        let seconds = u64::try_from(duration(text, Duration::from_secs(1))?).ok()?;
+        let now = call.messages().now();
+        Some(WallTime(now.0.saturating_sub(seconds.saturating_mul(1_000_000))))
+    };
+    ago().or_else(|| stamp::parse(text)).map(Some).ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "{name} must be an RFC 3339 time or an age such as 1h, not {}",
+            quoted(text)
+        ))
+    })
+}

@@ -1,0 +1,206 @@
+//! Counting the jobs that match a filter, and acting on them in batches. Needs feature level 8.
+//!
+//! A listing descends by the time of a job's end or send, so a cursor never reaches a job that was sent or
+//! ended later. Each command names the position that the job's message had in the listing, so it does nothing
+//! to a job that has ended or moved since, and repeating a batch is safe.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::{JobEnd, JobId, JobKey, JobState, JobView, JobWait};
+use laneway_core::internal::{Intervened, MessageAction};
+use laneway_core::messages::{MessageReply, Operation, Position, Rejection};
+use laneway_raft::FeatureLevel;
+
+use super::errors::failed;
+use super::list::{format_cursor, resume};
+use super::records::Response;
+use super::select::{JobSelection, reserve_scan};
+use crate::api::RequestError;
+use crate::messages::leader::Apply;
+use crate::messages::{Error, Messages, Queue};
+
+/// Commands in flight at once. Those for one partition share log entries.
+const CONCURRENT_COMMANDS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobAction {
+    Cancel,
+    RunNow,
+    Replay,
+}
+
+impl JobAction {
+    /// The state to list for this action, given the one that the caller asked for.
+    fn state(self, wanted: Option<JobState>) -> Result<Option<JobState>, RequestError> {
+        use JobState::{Failed, Ready, Running, Waiting};
+        let why = match (self, wanted) {
+            (Self::Cancel, None | Some(Waiting | Ready | Running)) => return Ok(wanted),
+            (Self::RunNow, None | Some(Waiting)) => return Ok(Some(Waiting)),
+            (Self::Replay, None | Some(Failed)) => return Ok(Some(Failed)),
+            (Self::Cancel, _) => {
+                "only waiting, ready and running jobs are cancelled by a filter; discard the dead letters of failed ones"
+            }
+            (Self::RunNow, _) => "only waiting jobs can be in a backoff; replay failed ones",
+            (Self::Replay, _) => "only failed jobs can be replayed",
+        };
+        Err(failed(Error::invalid(why)))
+    }
+
+    fn applies_to(self, job: &JobView) -> bool {
+        match self {
+            Self::Cancel => job.record.end.is_none(),
+            Self::RunNow => matches!(job.wait, Some(JobWait::Retry(_))),
+            Self::Replay => matches!(job.record.end, Some((_, JobEnd::DeadLettered))),
+        }
+    }
+}
+
+/// One batch of matching jobs.
+#[derive(Debug, Default)]
+pub struct MatchedJobs {
+    pub count: u64,
+    pub newest: Option<JobKey>,
+    /// `None` after the last batch.
+    pub next_cursor: Option<String>,
+    /// Their messages, or for a replay their dead letters.
+    pub(crate) messages: Vec<(Arc<Queue>, Position)>,
+    /// The filter's state excludes a job that has started since the listing.
+    spares_running: bool,
+}
+
+impl MatchedJobs {
+    /// The batch after it has failed with `done` jobs changed. Its cursor leads to its first job again.
+    #[must_use]
+    pub fn unfinished(self, done: u64) -> Self {
+        let after = |(time, id): JobKey| format_cursor((time, JobId(id.0.saturating_add(1))));
+        Self {
+            count: done,
+            next_cursor: self.newest.map(after),
+            ..self
+        }
+    }
+
+    /// The names of the queues that hold their messages, with repeats.
+    pub fn queues(&self) -> impl Iterator<Item = &str> {
+        self.messages.iter().map(|(queue, _)| queue.name.as_str())
+    }
+}
+
+#[doc(hidden)]
+impl Messages {
+    /// The next matching jobs to which `action` applies. Without an action, they are only counted.
+    pub fn match_jobs<'a>(
+        &'a self,
+        mut selection: JobSelection,
+        action: Option<JobAction>,
+        cursor: Option<&'a str>,
+    ) -> Response<'a, MatchedJobs> {
+        Box::pin(async move {
+            resume(&mut selection.filter, cursor)?;
+            let what = "counting or changing jobs by a filter";
+            self.router.require_level(FeatureLevel::RELEASE_0_8, what).await?;
+            if let Some(action) = action {
+                selection.filter.state = action.state(selection.filter.state)?;
+                self.router.catalog_up_to_date().await?;
+            }
+            let (state, grant) = (selection.filter.state, reserve_scan().await?);
+            let only_open = action.is_some() && state.is_none();
+            let (jobs, end) = self.scan_selected(&selection, only_open, &grant).await?;
+            let mut matched = MatchedJobs {
+                next_cursor: end.map(format_cursor),
+                spares_running: matches!(state, Some(JobState::Waiting | JobState::Ready)),
+                ..MatchedJobs::default()
+            };
+            for (key, status) in jobs {
+                if let Some(action) = action {
+                    let Some(message) = self.message_for(action, &status.job)? else {
+                        continue;
+                    };
+                    matched.messages.push(message);
+                }
+                matched.count += 1;
+                matched.newest.get_or_insert(key);
+            }
+            Ok(matched)
+        })
+    }
+
+    /// Cancels the jobs. Adds those that it cancelled to `done`, also if it then fails.
+    pub fn cancel_jobs<'a>(&'a self, jobs: &'a MatchedJobs, done: &'a mut u64) -> Response<'a, ()> {
+        let operation: fn(Position) -> Operation = if jobs.spares_running {
+            |at| Operation::Control(ControlOp::Cancel(at))
+        } else {
+            |at| Operation::Intervene(vec![(at, MessageAction::Delete)])
+        };
+        Box::pin(self.change_each(jobs, operation, done))
+    }
+
+    /// Ends the jobs' backoff in place, so they keep their attempts. Counts like [`Self::cancel_jobs`].
+    pub fn run_jobs_now<'a>(&'a self, jobs: &'a MatchedJobs, done: &'a mut u64) -> Response<'a, ()> {
+        let operation = |at| Operation::Intervene(vec![(at, MessageAction::Retry)]);
+        Box::pin(self.change_each(jobs, operation, done))
+    }
+}
+
+impl Messages {
+    /// `None` if the action does not apply to the job.
+    fn message_for(
+        &self,
+        action: JobAction,
+        job: &JobView,
+    ) -> Result<Option<(Arc<Queue>, Position)>, RequestError> {
+        let find = |id| self.catalog(|catalog| catalog.queue(id).cloned());
+        let position = job.record.position.filter(|_| action.applies_to(job));
+        let Some((queue, position)) = find(job.record.queue).zip(position) else {
+            return Ok(None);
+        };
+        if action != JobAction::Replay {
+            return Ok(Some((queue, position)));
+        }
+        if queue.is_fifo() {
+            return Err(failed(Error::invalid(format!(
+                "{} is a FIFO queue, whose jobs a filter would replay out of order; replay its dead letters with `laneway ctl dlq retry` or /v1/dead-letters/tasks/replay, and name another queue here",
+                queue.name
+            ))));
+        }
+        let policy = queue.settings.dead_letter.as_ref();
+        Ok(policy
+            .and_then(|policy| find(policy.queue.queue_id()))
+            .zip(Some(position)))
+    }
+
+    async fn change_each(
+        &self,
+        jobs: &MatchedJobs,
+        operation: fn(Position) -> Operation,
+        done: &mut u64,
+    ) -> Result<(), RequestError> {
+        for messages in jobs.messages.chunks(CONCURRENT_COMMANDS_MAX) {
+            let mut changes = Vec::new();
+            for (queue, at) in messages {
+                changes.push(self.change_at(queue, *at, operation(*at)));
+            }
+            let results = join_all(changes).await;
+            *done += results.iter().filter(|it| matches!(it, Ok(true))).count() as u64;
+            results
+                .into_iter()
+                .try_for_each(|it| it.map(drop).map_err(failed))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the message was changed.
+    async fn change_at(&self, queue: &Queue, at: Position, operation: Operation) -> Result<bool, Error> {
+        match self
+            .apply_at(at.lane.slot(), Apply::new(queue, None, operation))
+            .await?
+        {
+            MessageReply::Changed(results) => Ok(results.iter().all(Result::is_ok)),
+            MessageReply::Intervened(results) => Ok(results == [Intervened::Done]),
+            MessageReply::Rejected(Rejection::QueueGone) => Ok(false),
+            other => Err(Error::of_reply(&other)),
+        }
+    }
+}
