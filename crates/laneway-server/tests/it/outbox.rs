@@ -1,5 +1,6 @@
 //! `laneway outbox`, against a real PostgreSQL. Without one, these tests say that they were skipped.
 
+mod combinations;
 mod connections;
 mod faults;
 mod forms;

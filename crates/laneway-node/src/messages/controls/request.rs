@@ -40,7 +40,9 @@ impl Messages {
             return Ok(());
         };
         if queue.is_fifo() {
-            return Err(Error::invalid("uniqueKey applies only to standard queues"));
+            return Err(Error::invalid(
+                "uniqueKey applies only to standard queues; in a fifo queue, use dedupId",
+            ));
         }
         if message.dedup_id.is_some() {
             return Err(Error::invalid("uniqueKey and dedupId cannot be combined"));

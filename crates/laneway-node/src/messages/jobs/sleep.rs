@@ -125,9 +125,9 @@ fn refusal(queue: &Queue, why: SleepError) -> SettleError {
     SettleError::Failed(match why {
         SleepError::Receipt(error) => return SettleError::Rejected(error),
         SleepError::Retry => Rejection::KeyPending.into(),
-        SleepError::Unsupported if queue.is_fifo() => {
-            Error::invalid("a job of a fifo queue cannot sleep, because it would lose its order")
-        }
+        SleepError::Unsupported if queue.is_fifo() => Error::invalid(
+            "a job of a fifo queue cannot sleep, because it would lose its order; use a standard queue",
+        ),
         SleepError::Unsupported => Error::invalid("only a job can sleep; send the message with keep"),
     })
 }
