@@ -108,7 +108,7 @@ fn summary(overview: &OverviewReport) -> String {
     for queue in &overview.retry_only_queues {
         let _ = write!(
             totals,
-            "\n{} queue {:?} delivers only retries, because deliveries fill a node's memory: fix its consumers, and it resumes by itself. `laneway ctl dlq retry --all` or `dlq discard` frees its dead letters. If none fail, it resumes when the kept responses expire, by default in a minute",
+            "\n{} queue {:?} delivers only retries, because deliveries fill a node's memory: fix its consumers, and it resumes by itself. `laneway ctl dlq retry --all` or `dlq discard` frees its dead letters. If its jobs sleep, wake or cancel them. Otherwise it resumes when the kept responses expire, by default in a minute",
             queue.summary.kind, queue.summary.name
         );
     }
