@@ -94,6 +94,7 @@ export interface components {
       dryRun?: boolean | null;
       error?: string | null;
       errorContains?: string | null;
+      errorGroup?: string | null;
       expectCount?: number | null;
       from?: string | null;
       ids?: string[] | null;
@@ -224,13 +225,16 @@ export interface components {
       busiest: components['schemas']['QueueSummary'][];
       deadLetters: number;
       downNodes?: number[];
+      failingJobs?: components['schemas']['FailingJob'][];
       fullNodes?: components['schemas']['FullNode'][];
       fullQueues?: components['schemas']['QueueSummary'][];
+      gaps?: components['schemas']['HistoryGap'][];
       inFlight: number;
       largeHistories?: components['schemas']['LargeHistory'][];
       missingPartitions?: string[];
       oldestAgeMs: number;
       oldestUnsettledAgeMs?: number | null;
+      pausedGroups?: components['schemas']['PausedGroup'][];
       queues: number;
       retentionWarnings?: components['schemas']['RetentionWarning'][];
       retryOnlyQueues?: components['schemas']['QueueSummary'][];
@@ -470,6 +474,12 @@ export interface components {
       renewed: number;
       success: boolean;
     };
+    FailingJob: {
+      error?: string | null;
+      failedAttempts: number;
+      name: string;
+      queue: string;
+    };
     Failure: {
       at: string;
       attempt: number;
@@ -568,6 +578,11 @@ export interface components {
       missingPartitions?: string[];
       total: number;
     };
+    GroupLimitRequest: {
+      groupId: string;
+      maxInFlight?: number | null;
+      rate?: components['schemas']['Rate'] | null;
+    };
     GroupOnLane: {
       lastConsumedAt?: string | null;
       leaseActive: boolean;
@@ -584,6 +599,10 @@ export interface components {
       rate?: components['schemas']['Rate'] | null;
       throttled?: boolean;
     };
+    GroupPauseRequest: {
+      groupId: string;
+      seconds?: number | null;
+    };
     GroupRate: {
       consumerGroup: string;
       missingPartitions?: string[];
@@ -594,6 +613,9 @@ export interface components {
     GroupRates: {
       missingPartitions?: string[];
       rates: components['schemas']['GroupRate'][];
+    };
+    GroupRequest: {
+      groupId: string;
     };
     GroupRow: {
       conflation: boolean;
@@ -613,6 +635,12 @@ export interface components {
       throttled?: boolean;
       topics: string[];
       totalLag: number;
+    };
+    GroupSettings: {
+      groupId: string;
+      limit?: components['schemas']['KeyLimits'] | null;
+      paused: boolean;
+      pausedUntil?: string | null;
     };
     GroupStatus: {
       applied_index: number;
@@ -653,6 +681,10 @@ export interface components {
       counts: number[];
       sum: number;
     };
+    HistoryGap: {
+      from: string;
+      to: string;
+    };
     HistoryPoint: {
       backlog: number;
       deadLetters: number;
@@ -692,7 +724,9 @@ export interface components {
       duration?: number | null;
       endedAt?: string | null;
       error?: string | null;
+      groupId?: string | null;
       hasDeadLetter?: boolean;
+      heldBy?: string | null;
       id: string;
       lastError?: string | null;
       maxAttempts?: number | null;
@@ -737,7 +771,11 @@ export interface components {
     JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
     JobNameStats: {
       cancelled: number;
+      error?: string | null;
       failed: number;
+      failedAttempts?: number | null;
+      failingSince?: string | null;
+      lastFailedAt?: string | null;
       name: string;
       running?: components['schemas']['Percentiles'] | null;
       skipped: number;
@@ -745,6 +783,7 @@ export interface components {
       waiting?: components['schemas']['Percentiles'] | null;
     };
     JobNames: {
+      gaps?: components['schemas']['HistoryGap'][];
       missingNodes: number[];
       names: components['schemas']['JobNameStats'][];
       windowSeconds: number;
@@ -1056,6 +1095,12 @@ export interface components {
       message: string;
       popMaintenanceMode: boolean;
     };
+    MatchedJobs: {
+      done: number;
+      matched: number;
+      newestAt?: string | null;
+      nextCursor?: string | null;
+    };
     MemoryMetrics: {
       rss: number;
     };
@@ -1151,6 +1196,7 @@ export interface components {
       error?: string | null;
       failedAt?: string | null;
       failures: components['schemas']['Failure'][];
+      groupPaused?: boolean;
       isHead: boolean;
       leaseExpiresAt?: string | null;
       state: string;
@@ -1283,6 +1329,11 @@ export interface components {
       slots: number;
       state: components['schemas']['SplitState'];
     };
+    PausedGroup: {
+      groupId: string;
+      pausedUntil?: string | null;
+      queue: string;
+    };
     PeekPage: {
       messages: components['schemas']['PeekedMessage'][];
       missingPartitions?: string[];
@@ -1296,6 +1347,7 @@ export interface components {
       deliverAt?: string | null;
       expiresAt?: string | null;
       groupId?: string | null;
+      groupPaused?: boolean;
       lastError?: string | null;
       messageId: string;
       priority?: number;
@@ -1490,6 +1542,9 @@ export interface components {
       encryptionEnabled?: boolean;
       expiresAfter?: number | null;
       fairGroups?: boolean;
+      groupLimits?: {
+        [key: string]: components['schemas']['KeyLimits'];
+      };
       id: string;
       jobs?: components['schemas']['JobCounts'] | null;
       limits?: components['schemas']['QueueLimits'] | null;
@@ -1541,6 +1596,22 @@ export interface components {
       partitions: number;
       task: string;
     };
+    QueueGroup: {
+      delayed: number;
+      groupId: string;
+      inFlight: number;
+      limit?: components['schemas']['KeyLimits'] | null;
+      oldestAgeMs: number;
+      paused: boolean;
+      pausedUntil?: string | null;
+      waiting: number;
+      waitingFor?: components['schemas']['WaitingFor'] | null;
+    };
+    QueueGroupPage: {
+      groups: components['schemas']['QueueGroup'][];
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+    };
     QueueHead: {
       config: components['schemas']['QueueOptions'];
       createdAt: string;
@@ -1551,6 +1622,8 @@ export interface components {
       task: string;
     };
     QueueHistory: {
+      gaps?: components['schemas']['HistoryGap'][];
+      missingNodes?: number[];
       missingPartitions?: string[];
       points: components['schemas']['HistoryPoint'][];
       throughput?: components['schemas']['QueueRates'][];
@@ -2818,6 +2891,7 @@ export interface components {
       createdAt: string;
       duplicate?: boolean | null;
       endedAt?: string | null;
+      groupId?: string | null;
       id: string;
       keep: number;
       key?: string | null;
@@ -2835,6 +2909,7 @@ export interface components {
       backoff?: components['schemas']['RetryPolicy'] | null;
       body: string;
       delay?: number | null;
+      groupId?: string | null;
       key?: string | null;
       maxAttempts?: number | null;
       priority?: number | null;
@@ -2848,6 +2923,7 @@ export interface components {
     /** @enum {string} */
     WorkflowReason: 'timeout';
     WorkflowRequest: {
+      groupId?: string | null;
       keep?: number | null;
       key?: string | null;
       onFailure?: components['schemas']['OnFailure'] | null;
@@ -2859,6 +2935,9 @@ export interface components {
     WorkflowStep: {
       after: string[];
       counts?: components['schemas']['StepCounts'] | null;
+      heldBy?: {
+        [key: string]: string;
+      };
       name: string;
       queuesWithoutWorker?: string[];
       state: components['schemas']['StepState'];
@@ -3765,6 +3844,7 @@ export interface components {
           queue?: string;
           search?: string;
           group?: string;
+          groupBy?: string;
           limit?: number;
           offset?: number;
         };
@@ -3860,6 +3940,65 @@ export interface components {
         };
         response: components['schemas']['BulkTask'];
       };
+      /** Cancel a batch of the matching jobs that have not ended; also needs the peek permission */
+      'POST /v1/job-actions/cancel': {
+        query: {
+          queue?: string;
+          name?: string;
+          groupId?: string;
+          state?: string;
+          error?: string;
+          since?: string;
+          until?: string;
+          dryRun?: boolean;
+          cursor?: string;
+        };
+        response: components['schemas']['MatchedJobs'];
+      };
+      /** Replay the dead letters of a batch of matching jobs; also needs the peek permission */
+      'POST /v1/job-actions/replay': {
+        query: {
+          queue?: string;
+          name?: string;
+          groupId?: string;
+          state?: string;
+          error?: string;
+          since?: string;
+          until?: string;
+          dryRun?: boolean;
+          cursor?: string;
+        };
+        response: components['schemas']['MatchedJobs'];
+      };
+      /** End the backoff of a batch of matching jobs; also needs the peek permission */
+      'POST /v1/job-actions/run-now': {
+        query: {
+          queue?: string;
+          name?: string;
+          groupId?: string;
+          state?: string;
+          error?: string;
+          since?: string;
+          until?: string;
+          dryRun?: boolean;
+          cursor?: string;
+        };
+        response: components['schemas']['MatchedJobs'];
+      };
+      /** Count a batch of the jobs that match a filter */
+      'GET /v1/job-count': {
+        query: {
+          queue?: string;
+          name?: string;
+          groupId?: string;
+          state?: string;
+          error?: string;
+          since?: string;
+          until?: string;
+          cursor?: string;
+        };
+        response: components['schemas']['MatchedJobs'];
+      };
       /** Delete a batch of finished jobs that are in no workflow */
       'DELETE /v1/jobs': {
         query: {
@@ -3875,8 +4014,11 @@ export interface components {
         query: {
           queue?: string;
           name?: string;
+          groupId?: string;
           state?: string;
+          error?: string;
           since?: string;
+          until?: string;
           limit?: number;
           cursor?: string;
         };
@@ -4092,6 +4234,9 @@ export interface components {
       };
       /** Get totals, recent rates and the queues that need attention */
       'GET /v1/overview': {
+        query: {
+          window?: string;
+        };
         response: components['schemas']['ClusterOverview'];
       };
       /** List the consumer groups of one lane queue */
@@ -4103,11 +4248,12 @@ export interface components {
         };
         response: components['schemas']['GroupLags'];
       };
-      /** Get the last hour of one queue or realm */
+      /** Get the last hour or day of one queue or realm */
       'GET /v1/overview/history': {
         query: {
           kind?: string;
           queue?: string;
+          window?: string;
         };
         response: components['schemas']['QueueHistory'];
       };
@@ -4198,10 +4344,57 @@ export interface components {
         body: components['schemas']['DeadLetterRequest'];
         response: components['schemas']['SettleResponse'];
       };
-      /** Get the counts and times of the last hour's jobs, by name */
+      /** List the groups of a standard queue, the largest first */
+      'GET /v1/queues/{id}/groups': {
+        path: {
+          id: string;
+        };
+        query: {
+          limit?: number;
+          cursor?: string;
+          groupId?: string;
+        };
+        response: components['schemas']['QueueGroupPage'];
+      };
+      /** Set or remove the own limit of one group */
+      'POST /v1/queues/{id}/groups/limit': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['GroupLimitRequest'];
+        response: components['schemas']['GroupSettings'];
+      };
+      /** Stop the deliveries of one group */
+      'POST /v1/queues/{id}/groups/pause': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['GroupPauseRequest'];
+        response: components['schemas']['GroupSettings'];
+      };
+      /** Delete the waiting messages of one group */
+      'POST /v1/queues/{id}/groups/purge': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['GroupRequest'];
+        response: components['schemas']['PurgeResponse'];
+      };
+      /** End the pause of one group */
+      'POST /v1/queues/{id}/groups/resume': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['GroupRequest'];
+        response: components['schemas']['GroupSettings'];
+      };
+      /** Get the counts, times and errors of the last hour's or day's jobs, by name */
       'GET /v1/queues/{id}/job-names': {
         path: {
           id: string;
+        };
+        query: {
+          window?: string;
         };
         response: components['schemas']['JobNames'];
       };
@@ -4214,6 +4407,7 @@ export interface components {
           limit?: number;
           cursor?: string;
           state?: string;
+          stuck?: boolean;
         };
         response: components['schemas']['PeekPage'];
       };
@@ -4710,6 +4904,7 @@ export type ErrorResponse = components['schemas']['ErrorResponse'];
 export type EventDetails = components['schemas']['EventDetails'];
 export type ExtendRequest = components['schemas']['ExtendRequest'];
 export type ExtendResponse = components['schemas']['ExtendResponse'];
+export type FailingJob = components['schemas']['FailingJob'];
 export type Failure = components['schemas']['Failure'];
 export type FeaturesResponse = components['schemas']['FeaturesResponse'];
 export type FetchEntry = components['schemas']['FetchEntry'];
@@ -4724,17 +4919,22 @@ export type FullNode = components['schemas']['FullNode'];
 export type GroupDigest = components['schemas']['GroupDigest'];
 export type GroupLag = components['schemas']['GroupLag'];
 export type GroupLags = components['schemas']['GroupLags'];
+export type GroupLimitRequest = components['schemas']['GroupLimitRequest'];
 export type GroupOnLane = components['schemas']['GroupOnLane'];
 export type GroupOnQueue = components['schemas']['GroupOnQueue'];
+export type GroupPauseRequest = components['schemas']['GroupPauseRequest'];
 export type GroupRate = components['schemas']['GroupRate'];
 export type GroupRates = components['schemas']['GroupRates'];
+export type GroupRequest = components['schemas']['GroupRequest'];
 export type GroupRow = components['schemas']['GroupRow'];
+export type GroupSettings = components['schemas']['GroupSettings'];
 export type GroupStatus = components['schemas']['GroupStatus'];
 export type GrowRequest = components['schemas']['GrowRequest'];
 export type GrowthResponse = components['schemas']['GrowthResponse'];
 export type HeadResult = components['schemas']['HeadResult'];
 export type HealthResponse = components['schemas']['HealthResponse'];
 export type HistogramMetrics = components['schemas']['HistogramMetrics'];
+export type HistoryGap = components['schemas']['HistoryGap'];
 export type HistoryPoint = components['schemas']['HistoryPoint'];
 export type HotSpot = components['schemas']['HotSpot'];
 export type HttpStatus = components['schemas']['HttpStatus'];
@@ -4794,6 +4994,7 @@ export type LockResult = components['schemas']['LockResult'];
 export type LockResultList = components['schemas']['LockResultList'];
 export type MaintenanceRequest = components['schemas']['MaintenanceRequest'];
 export type MaintenanceResponse = components['schemas']['MaintenanceResponse'];
+export type MatchedJobs = components['schemas']['MatchedJobs'];
 export type MemoryMetrics = components['schemas']['MemoryMetrics'];
 export type Message = components['schemas']['Message'];
 export type MessageCounts = components['schemas']['MessageCounts'];
@@ -4823,6 +5024,7 @@ export type Pagination = components['schemas']['Pagination'];
 export type ParkedGroups = components['schemas']['ParkedGroups'];
 export type PartitionLoad = components['schemas']['PartitionLoad'];
 export type PartitionSplit = components['schemas']['PartitionSplit'];
+export type PausedGroup = components['schemas']['PausedGroup'];
 export type PeekPage = components['schemas']['PeekPage'];
 export type PeekedMessage = components['schemas']['PeekedMessage'];
 export type Percentiles = components['schemas']['Percentiles'];
@@ -4852,6 +5054,8 @@ export type Queue = components['schemas']['Queue'];
 export type QueueCounts = components['schemas']['QueueCounts'];
 export type QueueDetailWithLaneCount = components['schemas']['QueueDetailWithLaneCount'];
 export type QueueFigures = components['schemas']['QueueFigures'];
+export type QueueGroup = components['schemas']['QueueGroup'];
+export type QueueGroupPage = components['schemas']['QueueGroupPage'];
 export type QueueHead = components['schemas']['QueueHead'];
 export type QueueHistory = components['schemas']['QueueHistory'];
 export type QueueLimits = components['schemas']['QueueLimits'];

@@ -93,6 +93,7 @@ BulkRequest = TypedDict(
         "dryRun": NotRequired[bool | None],
         "error": NotRequired[str | None],
         "errorContains": NotRequired[str | None],
+        "errorGroup": NotRequired[str | None],
         "expectCount": NotRequired[int | None],
         "from": NotRequired[str | None],
         "ids": NotRequired[list[str] | None],
@@ -367,6 +368,13 @@ class ExtendResponse(TypedDict):
     success: bool
 
 
+class FailingJob(TypedDict):
+    error: NotRequired[str | None]
+    failedAttempts: int
+    name: str
+    queue: str
+
+
 class Failure(TypedDict):
     at: str
     attempt: int
@@ -420,6 +428,15 @@ class GroupOnLane(TypedDict):
     workerId: NotRequired[str | None]
 
 
+class GroupPauseRequest(TypedDict):
+    groupId: str
+    seconds: NotRequired[int | None]
+
+
+class GroupRequest(TypedDict):
+    groupId: str
+
+
 class GroupStatus(TypedDict):
     applied_index: int
     checkpoint_index: int
@@ -448,6 +465,15 @@ class HistogramMetrics(TypedDict):
     bounds: list[float]
     counts: list[int]
     sum: float
+
+
+HistoryGap = TypedDict(
+    "HistoryGap",
+    {
+        "from": str,
+        "to": str,
+    },
+)
 
 
 class HistoryPoint(TypedDict):
@@ -774,6 +800,13 @@ class MaintenanceResponse(TypedDict):
     popMaintenanceMode: bool
 
 
+class MatchedJobs(TypedDict):
+    done: int
+    matched: int
+    newestAt: NotRequired[str | None]
+    nextCursor: NotRequired[str | None]
+
+
 class MemoryMetrics(TypedDict):
     rss: int
 
@@ -917,6 +950,12 @@ class PartitionLoad(TypedDict):
     hottest: list[HotSpot]
     leader: LoadRates
     partition: str
+
+
+class PausedGroup(TypedDict):
+    groupId: str
+    pausedUntil: NotRequired[str | None]
+    queue: str
 
 
 class Percentiles(TypedDict):
@@ -2107,6 +2146,7 @@ class WorkflowJob(TypedDict):
     backoff: NotRequired[RetryPolicy | None]
     body: str
     delay: NotRequired[int | None]
+    groupId: NotRequired[str | None]
     key: NotRequired[str | None]
     maxAttempts: NotRequired[int | None]
     priority: NotRequired[int | None]
@@ -2122,6 +2162,7 @@ WorkflowState: TypeAlias = Literal["running", "parked", "succeeded", "failed", "
 class WorkflowStep(TypedDict):
     after: list[str]
     counts: NotRequired[StepCounts | None]
+    heldBy: NotRequired[dict[str, str]]
     name: str
     queuesWithoutWorker: NotRequired[list[str]]
     state: StepState
@@ -2339,6 +2380,12 @@ class GroupLags(TypedDict):
     total: int
 
 
+class GroupLimitRequest(TypedDict):
+    groupId: str
+    maxInFlight: NotRequired[int | None]
+    rate: NotRequired[Rate | None]
+
+
 class GroupOnQueue(TypedDict):
     conflation: bool
     kind: str
@@ -2394,7 +2441,9 @@ class Job(TypedDict):
     duration: NotRequired[float | None]
     endedAt: NotRequired[str | None]
     error: NotRequired[str | None]
+    groupId: NotRequired[str | None]
     hasDeadLetter: NotRequired[bool]
+    heldBy: NotRequired[str | None]
     id: str
     lastError: NotRequired[str | None]
     maxAttempts: NotRequired[int | None]
@@ -2424,7 +2473,11 @@ class JobCounts(TypedDict):
 
 class JobNameStats(TypedDict):
     cancelled: int
+    error: NotRequired[str | None]
     failed: int
+    failedAttempts: NotRequired[int | None]
+    failingSince: NotRequired[str | None]
+    lastFailedAt: NotRequired[str | None]
     name: str
     running: NotRequired[Percentiles | None]
     skipped: int
@@ -2433,6 +2486,7 @@ class JobNameStats(TypedDict):
 
 
 class JobNames(TypedDict):
+    gaps: NotRequired[list[HistoryGap]]
     missingNodes: list[int]
     names: list[JobNameStats]
     windowSeconds: int
@@ -2550,6 +2604,7 @@ class MessageProgress(TypedDict):
     error: NotRequired[str | None]
     failedAt: NotRequired[str | None]
     failures: list[Failure]
+    groupPaused: NotRequired[bool]
     isHead: bool
     leaseExpiresAt: NotRequired[str | None]
     state: str
@@ -2627,6 +2682,7 @@ class PeekedMessage(TypedDict):
     deliverAt: NotRequired[str | None]
     expiresAt: NotRequired[str | None]
     groupId: NotRequired[str | None]
+    groupPaused: NotRequired[bool]
     lastError: NotRequired[str | None]
     messageId: str
     priority: NotRequired[int]
@@ -2677,6 +2733,24 @@ class QueueDetailWithLaneCount(TypedDict):
     totals: MessageCounts
 
 
+class QueueGroup(TypedDict):
+    delayed: int
+    groupId: str
+    inFlight: int
+    limit: NotRequired[KeyLimits | None]
+    oldestAgeMs: int
+    paused: bool
+    pausedUntil: NotRequired[str | None]
+    waiting: int
+    waitingFor: NotRequired[WaitingFor | None]
+
+
+class QueueGroupPage(TypedDict):
+    groups: list[QueueGroup]
+    missingPartitions: NotRequired[list[str]]
+    nextCursor: NotRequired[str | None]
+
+
 class QueueHead(TypedDict):
     config: QueueOptions
     createdAt: str
@@ -2688,6 +2762,8 @@ class QueueHead(TypedDict):
 
 
 class QueueHistory(TypedDict):
+    gaps: NotRequired[list[HistoryGap]]
+    missingNodes: NotRequired[list[int]]
     missingPartitions: NotRequired[list[str]]
     points: list[HistoryPoint]
     throughput: NotRequired[list[QueueRates]]
@@ -3066,6 +3142,7 @@ class Workflow(TypedDict):
     createdAt: str
     duplicate: NotRequired[bool | None]
     endedAt: NotRequired[str | None]
+    groupId: NotRequired[str | None]
     id: str
     keep: int
     key: NotRequired[str | None]
@@ -3084,6 +3161,7 @@ class WorkflowPage(TypedDict):
 
 
 class WorkflowRequest(TypedDict):
+    groupId: NotRequired[str | None]
     keep: NotRequired[int | None]
     key: NotRequired[str | None]
     onFailure: NotRequired[OnFailure | None]
@@ -3098,13 +3176,16 @@ class ClusterOverview(TypedDict):
     busiest: list[QueueSummary]
     deadLetters: int
     downNodes: NotRequired[list[int]]
+    failingJobs: NotRequired[list[FailingJob]]
     fullNodes: NotRequired[list[FullNode]]
     fullQueues: NotRequired[list[QueueSummary]]
+    gaps: NotRequired[list[HistoryGap]]
     inFlight: int
     largeHistories: NotRequired[list[LargeHistory]]
     missingPartitions: NotRequired[list[str]]
     oldestAgeMs: int
     oldestUnsettledAgeMs: NotRequired[int | None]
+    pausedGroups: NotRequired[list[PausedGroup]]
     queues: int
     retentionWarnings: NotRequired[list[RetentionWarning]]
     retryOnlyQueues: NotRequired[list[QueueSummary]]
@@ -3141,6 +3222,13 @@ class FoundMessage(TypedDict):
     uniqueKey: NotRequired[str | None]
     waitingFor: NotRequired[WaitingFor | None]
     waitsForStep: NotRequired[bool]
+
+
+class GroupSettings(TypedDict):
+    groupId: str
+    limit: NotRequired[KeyLimits | None]
+    paused: bool
+    pausedUntil: NotRequired[str | None]
 
 
 GrowthResponse = TypedDict(
@@ -3187,6 +3275,7 @@ class Queue(TypedDict):
     encryptionEnabled: NotRequired[bool]
     expiresAfter: NotRequired[int | None]
     fairGroups: NotRequired[bool]
+    groupLimits: NotRequired[dict[str, KeyLimits]]
     id: str
     jobs: NotRequired[JobCounts | None]
     limits: NotRequired[QueueLimits | None]

@@ -964,6 +964,7 @@ def get_v1_dead_letters(
     queue: str | None = None,
     search: str | None = None,
     group: str | None = None,
+    group_by: str | None = None,
     limit: int | None = None,
     offset: int | None = None,
 ) -> Request[ErrorGroups]:
@@ -972,7 +973,15 @@ def get_v1_dead_letters(
         "GET",
         "/v1/dead-letters",
         [],
-        {"kind": kind, "queue": queue, "search": search, "group": group, "limit": limit, "offset": offset},
+        {
+            "kind": kind,
+            "queue": queue,
+            "search": search,
+            "group": group,
+            "groupBy": group_by,
+            "limit": limit,
+            "offset": offset,
+        },
     )
 
 
@@ -1050,6 +1059,128 @@ def post_v1_dead_letters_tasks_task_cancel(
     return Request("POST", "/v1/dead-letters/tasks/{task}/cancel", [task], {"kind": kind, "queue": queue})
 
 
+def post_v1_job_actions_cancel(
+    *,
+    queue: str | None = None,
+    name: str | None = None,
+    group_id: str | None = None,
+    state: str | None = None,
+    error: str | None = None,
+    since: str | None = None,
+    until: str | None = None,
+    dry_run: bool | None = None,
+    cursor: str | None = None,
+) -> Request[MatchedJobs]:
+    """Cancel a batch of the matching jobs that have not ended; also needs the peek permission"""
+    return Request(
+        "POST",
+        "/v1/job-actions/cancel",
+        [],
+        {
+            "queue": queue,
+            "name": name,
+            "groupId": group_id,
+            "state": state,
+            "error": error,
+            "since": since,
+            "until": until,
+            "dryRun": dry_run,
+            "cursor": cursor,
+        },
+    )
+
+
+def post_v1_job_actions_replay(
+    *,
+    queue: str | None = None,
+    name: str | None = None,
+    group_id: str | None = None,
+    state: str | None = None,
+    error: str | None = None,
+    since: str | None = None,
+    until: str | None = None,
+    dry_run: bool | None = None,
+    cursor: str | None = None,
+) -> Request[MatchedJobs]:
+    """Replay the dead letters of a batch of matching jobs; also needs the peek permission"""
+    return Request(
+        "POST",
+        "/v1/job-actions/replay",
+        [],
+        {
+            "queue": queue,
+            "name": name,
+            "groupId": group_id,
+            "state": state,
+            "error": error,
+            "since": since,
+            "until": until,
+            "dryRun": dry_run,
+            "cursor": cursor,
+        },
+    )
+
+
+def post_v1_job_actions_run_now(
+    *,
+    queue: str | None = None,
+    name: str | None = None,
+    group_id: str | None = None,
+    state: str | None = None,
+    error: str | None = None,
+    since: str | None = None,
+    until: str | None = None,
+    dry_run: bool | None = None,
+    cursor: str | None = None,
+) -> Request[MatchedJobs]:
+    """End the backoff of a batch of matching jobs; also needs the peek permission"""
+    return Request(
+        "POST",
+        "/v1/job-actions/run-now",
+        [],
+        {
+            "queue": queue,
+            "name": name,
+            "groupId": group_id,
+            "state": state,
+            "error": error,
+            "since": since,
+            "until": until,
+            "dryRun": dry_run,
+            "cursor": cursor,
+        },
+    )
+
+
+def get_v1_job_count(
+    *,
+    queue: str | None = None,
+    name: str | None = None,
+    group_id: str | None = None,
+    state: str | None = None,
+    error: str | None = None,
+    since: str | None = None,
+    until: str | None = None,
+    cursor: str | None = None,
+) -> Request[MatchedJobs]:
+    """Count a batch of the jobs that match a filter"""
+    return Request(
+        "GET",
+        "/v1/job-count",
+        [],
+        {
+            "queue": queue,
+            "name": name,
+            "groupId": group_id,
+            "state": state,
+            "error": error,
+            "since": since,
+            "until": until,
+            "cursor": cursor,
+        },
+    )
+
+
 def delete_v1_jobs(
     *,
     queue: str | None = None,
@@ -1070,8 +1201,11 @@ def get_v1_jobs(
     *,
     queue: str | None = None,
     name: str | None = None,
+    group_id: str | None = None,
     state: str | None = None,
+    error: str | None = None,
     since: str | None = None,
+    until: str | None = None,
     limit: int | None = None,
     cursor: str | None = None,
 ) -> Request[JobPage]:
@@ -1080,7 +1214,17 @@ def get_v1_jobs(
         "GET",
         "/v1/jobs",
         [],
-        {"queue": queue, "name": name, "state": state, "since": since, "limit": limit, "cursor": cursor},
+        {
+            "queue": queue,
+            "name": name,
+            "groupId": group_id,
+            "state": state,
+            "error": error,
+            "since": since,
+            "until": until,
+            "limit": limit,
+            "cursor": cursor,
+        },
     )
 
 
@@ -1410,9 +1554,9 @@ def get_v1_messages_message(
     return Request("GET", "/v1/messages/{message}", [message], {"kind": kind, "queue": queue})
 
 
-def get_v1_overview() -> Request[ClusterOverview]:
+def get_v1_overview(*, window: str | None = None) -> Request[ClusterOverview]:
     """Get totals, recent rates and the queues that need attention"""
-    return Request("GET", "/v1/overview", [], {})
+    return Request("GET", "/v1/overview", [], {"window": window})
 
 
 def get_v1_overview_groups(
@@ -1422,9 +1566,11 @@ def get_v1_overview_groups(
     return Request("GET", "/v1/overview/groups", [], {"queue": queue, "limit": limit, "offset": offset})
 
 
-def get_v1_overview_history(*, kind: str | None = None, queue: str | None = None) -> Request[QueueHistory]:
-    """Get the last hour of one queue or realm"""
-    return Request("GET", "/v1/overview/history", [], {"kind": kind, "queue": queue})
+def get_v1_overview_history(
+    *, kind: str | None = None, queue: str | None = None, window: str | None = None
+) -> Request[QueueHistory]:
+    """Get the last hour or day of one queue or realm"""
+    return Request("GET", "/v1/overview/history", [], {"kind": kind, "queue": queue, "window": window})
 
 
 def get_v1_overview_nodes() -> Request[NodeUsages]:
@@ -1512,17 +1658,54 @@ def post_v1_queues_id_dead_letter(id: str, *, body: DeadLetterRequest) -> Reques
     return Request("POST", "/v1/queues/{id}/dead-letter", [id], {}, body)
 
 
-def get_v1_queues_id_job_names(id: str) -> Request[JobNames]:
-    """Get the counts and times of the last hour's jobs, by name"""
-    return Request("GET", "/v1/queues/{id}/job-names", [id], {})
+def get_v1_queues_id_groups(
+    id: str, *, limit: int | None = None, cursor: str | None = None, group_id: str | None = None
+) -> Request[QueueGroupPage]:
+    """List the groups of a standard queue, the largest first"""
+    return Request(
+        "GET", "/v1/queues/{id}/groups", [id], {"limit": limit, "cursor": cursor, "groupId": group_id}
+    )
+
+
+def post_v1_queues_id_groups_limit(id: str, *, body: GroupLimitRequest) -> Request[GroupSettings]:
+    """Set or remove the own limit of one group"""
+    return Request("POST", "/v1/queues/{id}/groups/limit", [id], {}, body)
+
+
+def post_v1_queues_id_groups_pause(id: str, *, body: GroupPauseRequest) -> Request[GroupSettings]:
+    """Stop the deliveries of one group"""
+    return Request("POST", "/v1/queues/{id}/groups/pause", [id], {}, body)
+
+
+def post_v1_queues_id_groups_purge(id: str, *, body: GroupRequest) -> Request[PurgeResponse]:
+    """Delete the waiting messages of one group"""
+    return Request("POST", "/v1/queues/{id}/groups/purge", [id], {}, body)
+
+
+def post_v1_queues_id_groups_resume(id: str, *, body: GroupRequest) -> Request[GroupSettings]:
+    """End the pause of one group"""
+    return Request("POST", "/v1/queues/{id}/groups/resume", [id], {}, body)
+
+
+def get_v1_queues_id_job_names(id: str, *, window: str | None = None) -> Request[JobNames]:
+    """Get the counts, times and errors of the last hour's or day's jobs, by name"""
+    return Request("GET", "/v1/queues/{id}/job-names", [id], {"window": window})
 
 
 def get_v1_queues_id_messages(
-    id: str, *, limit: int | None = None, cursor: str | None = None, state: str | None = None
+    id: str,
+    *,
+    limit: int | None = None,
+    cursor: str | None = None,
+    state: str | None = None,
+    stuck: bool | None = None,
 ) -> Request[PeekPage]:
     """List messages without receiving them"""
     return Request(
-        "GET", "/v1/queues/{id}/messages", [id], {"limit": limit, "cursor": cursor, "state": state}
+        "GET",
+        "/v1/queues/{id}/messages",
+        [id],
+        {"limit": limit, "cursor": cursor, "state": state, "stuck": stuck},
     )
 
 
