@@ -58,7 +58,8 @@ export async function jobs(cluster, tab) {
     await tab.page.getByRole('link', { name: 'Tenant paused' }).click();
     await tab.confirm('Purge waiting', 'Delete 2 waiting messages');
     await tab.click('button', 'Resume tenant');
-    assert.deepEqual((await groups()).map(({ waiting, paused }) => [waiting, paused]), [[0, false]]);
+    const [tenant, ...others] = await groups();
+    assert.deepEqual([tenant.waiting, tenant.paused, others], [0, false, []]);
     await cluster.api('/v1/queues/exports', undefined, 'DELETE');
   });
 

@@ -134,8 +134,8 @@ pub struct Job {
     pub sent_at: String,
     /// RFC 3339.
     pub ended_at: Option<String>,
-    /// Its tenant, which is its `groupId` in a standard queue. Absent if it has none, or was sent below feature
-    /// level 8.
+    /// Its tenant, which is its `groupId` in a standard queue. Absent if it has none, or was sent below
+    /// feature level 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_id: Option<String>,
     /// Its attribute `job`. This and the following fields need feature level 5.

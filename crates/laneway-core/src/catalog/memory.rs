@@ -19,8 +19,8 @@ const ROW_BYTES: u64 = 512;
 /// A new queue or group without its names, here or in one partition.
 const QUEUE_BYTES: u64 = 3072;
 
-/// Begins the metadata entries that hold a queue's own settings, such as its limits. Except for the exceptions
-/// of groups, there are few, and they are short.
+/// Begins the metadata entries that hold a queue's own settings, such as its limits. Except for the
+/// exceptions of groups, there are few, and they are short.
 const SETTING_PREFIX: &str = "laneway.";
 
 /// Metadata beyond this size makes the copy in a kept reply count.

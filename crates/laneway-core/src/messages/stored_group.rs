@@ -1,6 +1,6 @@
 //! Stores the tenant of a job or workflow inside structs that cannot gain a field. One of their `bool`s takes
-//! a third value, which carries the tenant and needs feature level 8. Without a tenant, the bytes and the digest
-//! are those of earlier releases.
+//! a third value, which carries the tenant and needs feature level 8. Without a tenant, the bytes and the
+//! digest are those of earlier releases.
 
 use std::hash::{Hash, Hasher};
 

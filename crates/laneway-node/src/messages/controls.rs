@@ -5,6 +5,7 @@ pub(crate) mod exceptions;
 pub(crate) mod groups;
 pub(crate) mod held_back;
 pub(crate) mod held_clock;
+mod held_jobs;
 pub(crate) mod request;
 pub(crate) mod scheduled;
 pub(crate) mod status;

@@ -8,7 +8,6 @@ mod dormant;
 pub(crate) mod errors;
 pub(crate) mod failures;
 pub(crate) mod find;
-mod held;
 pub(crate) mod list;
 pub(crate) mod names;
 pub(crate) mod packs;

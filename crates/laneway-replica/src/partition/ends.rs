@@ -1,5 +1,5 @@
 //! Wakes the requests that wait for a job or workflow to end, or for a KV key to change, on followers as well
-//! as on the leader. The leader also notes the jobs that end and the attempts that fail, for the node's figures.
+//! as on the leader. The leader also notes ended jobs and failed attempts, for the node's figures.
 
 use std::collections::BTreeMap;
 

@@ -193,7 +193,8 @@ pub struct QueueInfo {
     #[serde(default)]
     #[serde(deserialize_with = "input::tolerant::optional")]
     pub limits: Option<QueueLimits>,
-    /// The groups whose own limit replaces `limits.perKey`. Absent if there are none, and in a list of queues.
+    /// The groups whose own limit replaces `limits.perKey`. Absent if there are none, and in a list of
+    /// queues.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(deserialize_with = "input::tolerant::values")]
     pub group_limits: BTreeMap<String, super::KeyLimits>,

@@ -1,7 +1,7 @@
 //! Lists the groups of a standard queue, the largest first. Needs feature level 8.
 //!
-//! One call asks each partition for its next largest groups, and a second counts those of the page. A group is
-//! nearly always in one slot. One that is in several has the rank of its largest share, so it is listed once.
+//! One call asks each partition for its next largest groups, and a second counts those of the page. A group
+//! is nearly always in one slot. One in several has the rank of its largest share, so it is listed once.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

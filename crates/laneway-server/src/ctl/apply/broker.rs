@@ -108,7 +108,7 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
     Ok(live)
 }
 
-/// A list of queues lacks their tags, SQS attributes and group limits, so a queue is read again if those matter.
+/// A list of queues lacks their tags, SQS attributes and group limits, so a queue may be read again.
 async fn queue_fields(
     client: &Client,
     definitions: Option<&Definitions>,

@@ -1,6 +1,6 @@
 //! Limits per key. A key's messages are in one slot, so its partition enforces them alone.
 //!
-//! The lanes of a key that is paused or at a limit leave the ready order, so they cost the other keys nothing.
+//! The lanes of a key that is paused or at a limit leave the ready order, so they cost other keys nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -223,8 +223,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Applies changed per-key limits and pauses to the messages that the queue has. Only a key whose rate has
-    /// changed gets a full bucket.
+    /// Applies changed per-key limits and pauses to the messages that the queue has. Only a key whose rate
+    /// has changed gets a full bucket.
     pub(in crate::partition::messages) fn switch_key_limits(&mut self, queue: &Queue) {
         let id = queue.queue_id();
         let lanes = self.tables.index.queues[&id].lanes.clone();
