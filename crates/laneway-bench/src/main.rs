@@ -108,6 +108,9 @@ enum Benchmark {
     /// One node under a cap of 1 GiB: how many waiting jobs fit, the memory of a waiting, a delayed and a
     /// dead job, and the bytes that the drain of an old backlog reads.
     JobBacklog(history::jobs::Options),
+    /// One node with many tenants in a queue: the time to list the largest, and what a paused tenant with
+    /// half of the jobs costs the others.
+    Tenants(history::jobs::tenants::Options),
     /// Fan-out to 10 queues against direct sends, and the CPU that 1,000 subscriptions cost when they do not
     /// match.
     Topics {
@@ -156,6 +159,7 @@ async fn main() -> Result<()> {
             Benchmark::State { timers } => state::run(&args, *timers).await,
             Benchmark::Records { jobs } => records::run(&args, *jobs).await,
             Benchmark::JobBacklog(options) => history::jobs::run(&args, options).await,
+            Benchmark::Tenants(options) => history::jobs::tenants::run(&args, options).await,
             Benchmark::Topics { publishes } => topics::run(&args, *publishes).await,
             Benchmark::Archive(options) => archive::run(&args, options).await,
             Benchmark::Overload(options) => overload::run(&args, options).await,

@@ -1,6 +1,7 @@
 //! A backlog of jobs on one node: how many fit, the memory of each, and what their drain reads.
 
 mod queue;
+pub(crate) mod tenants;
 
 use std::time::Duration;
 

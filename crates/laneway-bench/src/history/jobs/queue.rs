@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use crate::history::{Node, STALL_MAX, is_overload, progress};
 use crate::messages::MessageQueues;
 
-const CLIENTS: usize = 8;
-const BATCH: usize = 100;
+pub(super) const CLIENTS: usize = 8;
+pub(super) const BATCH: usize = 100;
 const ATTEMPTS: u8 = 10;
 const DAY_SECONDS: u32 = 86_400;
 const PAUSE: Duration = Duration::from_millis(50);
@@ -54,9 +54,10 @@ struct Items {
 
 /// A received message, or the result of sending or settling one.
 #[derive(Default, Deserialize)]
-#[serde(default)]
-struct Item {
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Item {
     receipt: String,
+    pub(super) group_id: Option<String>,
     body: String,
     error: Option<Value>,
 }
@@ -67,6 +68,7 @@ struct Arguments {
 }
 
 pub(super) struct JobQueue {
+    name: &'static str,
     kind: Kind,
     /// By job number. It is 0 for a job that was rejected or has ended.
     attempts_left: RefCell<Vec<u8>>,
@@ -78,20 +80,33 @@ pub(super) struct JobQueue {
 
 impl JobQueue {
     pub(super) async fn create(node: &Node, kind: Kind) -> Result<Self> {
-        let dead = json!({"name": "jobs-dead", "retention": "14d"});
-        let jobs = json!({
-            "name": "jobs",
+        Self::create_with(node, kind, "jobs", false).await
+    }
+
+    /// A queue of waiting jobs whose tenants take turns.
+    pub(super) async fn create_fair(node: &Node, name: &'static str) -> Result<Self> {
+        Self::create_with(node, Kind::Waiting, name, true).await
+    }
+
+    async fn create_with(node: &Node, kind: Kind, name: &'static str, is_fair: bool) -> Result<Self> {
+        let dead = json!({"name": format!("{name}-dead"), "retention": "14d"});
+        let mut jobs = json!({
+            "name": name,
             "retention": "14d",
             "deadLetterOnExpiry": true,
             "retry": {"delay": 1, "backoff": "exponential", "maxDelay": 3600},
-            "redrive": {"deadLetterQueue": "name:jobs-dead", "maxReceiveCount": ATTEMPTS},
+            "redrive": {"deadLetterQueue": format!("name:{name}-dead"), "maxReceiveCount": ATTEMPTS},
         });
+        if is_fair {
+            jobs["fairGroups"] = true.into();
+        }
         for settings in [dead, jobs] {
             MessageQueues(node.http.clone())
                 .post("/v1/queues", &settings)
                 .await?;
         }
         Ok(Self {
+            name,
             kind,
             attempts_left: RefCell::default(),
             unfinished: Cell::new(0),
@@ -121,7 +136,7 @@ impl JobQueue {
             while unsent.get() > 0 && self.progressed.get().elapsed() < FULL_AFTER {
                 let batch = unsent.get().min(BATCH);
                 unsent.update(|unsent| unsent - batch);
-                let accepted = self.send_batch(node, batch).await?;
+                let accepted = self.send_batch(node, batch, None).await?;
                 unsent.update(|unsent| unsent + batch - accepted);
             }
             anyhow::Ok(())
@@ -133,8 +148,25 @@ impl JobQueue {
         Ok(unsent.get() == 0)
     }
 
+    /// Sends at most one batch for a tenant, and repeats what the node rejects.
+    pub(super) async fn send_for(&self, node: &Node, mut count: usize, tenant: &str) -> Result<()> {
+        let started = Instant::now();
+        while count > 0 {
+            ensure!(
+                started.elapsed() < STALL_MAX,
+                "the node is full: {}",
+                self.last_rejection.borrow()
+            );
+            count -= self.send_batch(node, count, Some(tenant)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns how many jobs were accepted.
-    async fn send_batch(&self, node: &Node, count: usize) -> Result<usize> {
+    async fn send_batch(&self, node: &Node, count: usize, tenant: Option<&str>) -> Result<usize> {
+        let group = tenant
+            .map(|it| format!(r#","groupId":"{it}""#))
+            .unwrap_or_default();
         let first = self.attempts_left.borrow().len();
         self.attempts_left.borrow_mut().resize(first + count, 0);
         let note = "x".repeat(TEXT_BYTES - r#"{"order":123456789,"note":""}"#.len());
@@ -145,7 +177,7 @@ impl JobQueue {
                 String::new()
             };
             let body = format!(r#"{{\"order\":{number:9},\"note\":\"{note}\"}}"#);
-            format!(r#"{{"body":"{body}","attributes":{{"job":"send_receipt"}},"keep":"1d"{delay}}}"#)
+            format!(r#"{{"body":"{body}","attributes":{{"job":"send_receipt"}},"keep":"1d"{delay}{group}}}"#)
         };
         let jobs = Vec::from_iter((first..first + count).map(job)).join(",");
         let results = self
@@ -185,7 +217,7 @@ impl JobQueue {
         try_join_all((0..CLIENTS).map(&worker)).await.map(drop)
     }
 
-    async fn settle(&self, node: &Node, jobs: Vec<Item>) -> Result<()> {
+    pub(super) async fn settle(&self, node: &Node, jobs: Vec<Item>) -> Result<()> {
         let (verb, fields) = match self.kind {
             Kind::Dead => (
                 "nack",
@@ -220,8 +252,8 @@ impl JobQueue {
     }
 
     /// Returns no items if the whole request was rejected for now. Pauses after any rejection.
-    async fn post(&self, node: &Node, verb: &str, body: String) -> Result<Vec<Item>> {
-        let path = format!("/v1/queues/jobs/{verb}");
+    pub(super) async fn post(&self, node: &Node, verb: &str, body: String) -> Result<Vec<Item>> {
+        let path = format!("/v1/queues/{}/{verb}", self.name);
         let (items, rejection) = match node.http.call(0, "POST", &path, body).await {
             Ok(response) => {
                 let Items { results } = serde_json::from_slice(&response)?;
