@@ -13,24 +13,26 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::Args;
+use crate::broker::Broker;
 use crate::cluster::{Cluster, SETTLE};
 use crate::laneway::Laneway;
 use crate::messages::MessageQueues;
 
 /// What `--check` compares with: the counts of a plain release build for x86-64 Linux.
-const RECORDED: [(&str, f64); 7] = [
+const RECORDED: [(&str, f64); 8] = [
     ("an idle second", 467_000.0),
     ("an empty request", 21_000.0),
     ("a lane push", 131_000.0),
     ("a message send", 139_000.0),
     ("a receive and its ack", 300_000.0),
+    ("a message of a backlog, drained in batches of 100", f64::INFINITY),
     ("a job, from its send until its result is read", 604_000.0),
     ("a lane push on three nodes, with 64 senders", 136_000.0),
 ];
 
 const GROWTH_MAX: f64 = 1.1;
 const IDLE: Duration = Duration::from_secs(10);
-const REQUESTS: usize = 500;
+const BATCH: usize = 100;
 const SENDERS: usize = 64;
 const QUEUE: &str = "/v1/queues/messages";
 
@@ -45,11 +47,19 @@ pub(crate) struct Options {
     /// Keep the profiles in this folder, for `callgrind_annotate`.
     #[arg(long)]
     profiles: Option<PathBuf>,
+    /// Skip the row of three nodes.
+    #[arg(long)]
+    one_node: bool,
+    /// The requests that each row counts. Fewer are quicker, and vary more.
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(10..=1_000))]
+    requests: u16,
 }
 
 pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
     let mut counts = one_node(args, options).await?;
-    counts.push(three_nodes(args, options).await?);
+    if !options.one_node {
+        counts.push(three_nodes(args, options).await?);
+    }
     let mut table = String::from("| Work | Instructions | Recorded |\n| --- | --- | --- |\n");
     let mut has_grown = false;
     for ((work, recorded), count) in RECORDED.into_iter().zip(counts) {
@@ -72,22 +82,33 @@ async fn one_node(args: &Args, options: &Options) -> Result<Vec<f64>> {
     let probe = async || client.get(0, "/livez").await.map(drop);
     let push = async || client.push_to(0, "lanes", [0].into_iter(), Instant::now()).await;
     let send_message = async || send(&client, &message).await.map(drop);
-    let receive = async || receive_and_ack(&queues, None).await;
+    let receive = async || receive_and_ack(&queues, 1, None).await;
     let run_job = async || {
         let sent = send(&client, &job).await?;
-        receive_and_ack(&queues, Some(json!({"ok": true}))).await?;
+        receive_and_ack(&queues, 1, Some(json!({"ok": true}))).await?;
         let id = sent["jobId"].as_str().context("the job has no id")?;
         client.get(0, &format!("/v1/jobs/{id}")).await.map(drop)
     };
     push().await?;
+    let requests = usize::from(options.requests);
     Ok(vec![
         counter.count_idle().await?,
-        counter.count_each(REQUESTS, probe).await?,
-        counter.count_each(REQUESTS, push).await?,
-        counter.count_each(REQUESTS, send_message).await?,
-        counter.count_each(REQUESTS, receive).await?,
-        counter.count_each(REQUESTS, run_job).await?,
+        counter.count_each(requests, probe).await?,
+        counter.count_each(requests, push).await?,
+        counter.count_each(requests, send_message).await?,
+        counter.count_each(requests, receive).await?,
+        drain(&mut counter, &queues, requests / 2).await?,
+        counter.count_each(requests, run_job).await?,
     ])
+}
+
+/// Sends a backlog, with the tenth that warms up, and counts only its receives and acks.
+async fn drain(counter: &mut Counter, queues: &MessageQueues, batches: usize) -> Result<f64> {
+    for _ in 0..batches + batches / 10 {
+        queues.push(0, "messages", BATCH as u64, Instant::now()).await?;
+    }
+    let batch = async || receive_and_ack(queues, BATCH, None).await;
+    Ok(counter.count_each(batches, batch).await? / BATCH as f64)
 }
 
 /// The senders start together, so that as many pushes share an entry in every run.
@@ -97,7 +118,10 @@ async fn three_nodes(args: &Args, options: &Options) -> Result<f64> {
     let push_all = async || try_join_all((0..SENDERS).map(push)).await.map(drop);
     push_all().await?;
     counter.count_idle().await?;
-    Ok(counter.count_each(REQUESTS / 5, push_all).await? / SENDERS as f64)
+    Ok(counter
+        .count_each(usize::from(options.requests) / 5, push_all)
+        .await?
+        / SENDERS as f64)
 }
 
 async fn send(client: &Laneway, message: &Value) -> Result<Value> {
@@ -108,14 +132,17 @@ async fn send(client: &Laneway, message: &Value) -> Result<Value> {
     Ok(sent)
 }
 
-async fn receive_and_ack(queues: &MessageQueues, result: Option<Value>) -> Result<()> {
-    let (path, options) = (format!("{QUEUE}/receive"), json!({"waitTime": 20}).to_string());
+async fn receive_and_ack(queues: &MessageQueues, count: usize, result: Option<Value>) -> Result<()> {
+    let path = format!("{QUEUE}/receive");
+    let options = json!({"maxMessages": count, "waitTime": 20}).to_string();
     let received: Value = serde_json::from_slice(&queues.0.call(0, "POST", &path, options).await?)?;
-    let mut ack = json!({"receipt": received["messages"][0]["receipt"]});
+    let messages = received["messages"].as_array().into_iter().flatten();
+    let mut acks = Vec::from_iter(messages.map(|it| json!({"receipt": it["receipt"]})));
+    ensure!(acks.len() == count, "a receive got {} of {count}", acks.len());
     if let Some(result) = result {
-        ack["result"] = result;
+        acks[0]["result"] = result;
     }
-    let acks = json!({"receipts": [ack]}).to_string();
+    let acks = json!({"receipts": acks}).to_string();
     queues
         .post_items(0, &format!("{QUEUE}/ack"), acks)
         .await
