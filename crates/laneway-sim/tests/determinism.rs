@@ -22,6 +22,9 @@ fn same_seed_gives_the_same_trace_and_another_one_another() {
     assert_eq!(first, again);
     assert!(first["trace_lines"].as_u64() > Some(1_000), "{first}");
     assert_ne!(first["trace_hash"], other["trace_hash"]);
+    // This seed runs workflows.
+    let held = &first["faults"]["workflow held by its tenant's pause"];
+    assert!(held.as_u64() > Some(0), "{first}");
 }
 
 #[test]

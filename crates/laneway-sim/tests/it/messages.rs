@@ -165,6 +165,8 @@ fn workflows_match_the_model() {
                 "duplicate true",
                 "added false",
                 "added true",
+                "tenant paused",
+                "tenant limited",
             ],
         ),
         (

@@ -346,7 +346,7 @@ async fn consume(
 }
 
 impl Client {
-    async fn create(&mut self, queue: &str, settings: QueuePatch) -> Checked {
+    pub(super) async fn create(&mut self, queue: &str, settings: QueuePatch) -> Checked {
         let new = NewQueue {
             project: DEFAULT_PROJECT.to_owned(),
             name: queue.to_owned(),
@@ -363,7 +363,13 @@ impl Client {
         .await
     }
 
-    async fn set_tenant(&mut self, queue: &str, tenant: &str, limit: Limit, is_paused: bool) -> Checked {
+    pub(super) async fn set_tenant(
+        &mut self,
+        queue: &str,
+        tenant: &str,
+        limit: Limit,
+        is_paused: bool,
+    ) -> Checked {
         let mut patch = QueuePatch::default();
         patch.set_group_limit(tenant, limit);
         patch.set_group_pause(tenant, is_paused.then_some(UNTIL_RESUMED));

@@ -2,13 +2,15 @@
 //! adds more, and then a join if they all succeed, or else an alert.
 
 mod sleep;
+mod tenants;
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join3;
+use futures_util::future::{try_join3, try_join4};
 use laneway_core::internal::jobs::{Confirms, GiveBack};
 use laneway_node::internal::jobs::{
     AttemptEnd, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
@@ -25,6 +27,7 @@ use laneway_node::{ErrorClass, FeatureLevel, RequestError};
 
 use super::client::Client;
 use super::jobs::text;
+use super::now_us;
 use super::overlap::until;
 use crate::workload::Broker;
 use crate::workload::messages::MessageBroker;
@@ -43,10 +46,11 @@ const ADDED: [&str; 2] = ["added-1", "added-2"];
 
 /// Every run uses new queues.
 pub(super) async fn run(connect: impl Fn() -> Client) {
-    let checks = try_join3(
+    let checks = try_join4(
         run_queue(&connect, false),
         run_queue(&connect, true),
         Box::pin(sleep::run(connect(), connect())),
+        Box::pin(tenants::run(&connect)),
     );
     if let Err(why) = Box::pin(checks).await {
         connect().broker.shared.note_odd(format!("workflows: {why}"));
@@ -64,6 +68,8 @@ struct Run {
     /// Of every workflow. Only one of its jobs may run at a time.
     tenant: Option<String>,
     attempts: RefCell<Vec<Attempt>>,
+    /// For each delivery of a workflow's job, when its receive was invoked and when it returned.
+    deliveries: RefCell<Vec<(WorkflowId, Range<u64>)>>,
     is_done: Cell<bool>,
 }
 
@@ -268,7 +274,7 @@ impl Run {
         }
     }
 
-    fn request(&self, key: &str, second: &'static str) -> WorkflowRequest {
+    fn request(&self, key: &str, second: &'static str, tenant: Option<&str>) -> WorkflowRequest {
         let step = |name: &str, after: &[&str], when, jobs: &[&'static str]| StepRequest {
             name: name.to_owned(),
             after: after.iter().map(ToString::to_string).collect(),
@@ -278,7 +284,7 @@ impl Run {
         WorkflowRequest {
             key: Some(key.to_owned()),
             parks: self.parks,
-            group: self.tenant.clone(),
+            group: tenant.map(str::to_owned),
             steps: vec![
                 step(STEPS[0], &[], When::Succeeded, &["add", second]),
                 step(STEPS[1], &STEPS[..1], When::Succeeded, &["work"]),
@@ -289,17 +295,10 @@ impl Run {
     }
 
     async fn run_workflow(&self, client: &mut Client) -> Checked<Ended> {
-        let (key, second) = (
-            client.request_id(),
-            if client.chance(40) { "fail" } else { "work" },
-        );
-        let (WorkflowStatus { id, .. }, _) = until("creating a workflow", STEP_MAX, async || {
-            let new = self.request(&key, second);
-            client
-                .ask(async |api| api.create_workflow(DEFAULT_PROJECT, new, None).await)
-                .await
-        })
-        .await?;
+        let second = if client.chance(40) { "fail" } else { "work" };
+        let id = self
+            .start_workflow(client, second, self.tenant.as_deref())
+            .await?;
         let was_cancelled = !self.parks && client.chance(25);
         if was_cancelled {
             client.pause(0..=500).await;
@@ -309,6 +308,27 @@ impl Run {
                     .await,
             );
         }
+        self.await_end(client, id, was_cancelled).await
+    }
+
+    async fn start_workflow(
+        &self,
+        client: &mut Client,
+        second: &'static str,
+        tenant: Option<&str>,
+    ) -> Checked<WorkflowId> {
+        let key = client.request_id();
+        let (WorkflowStatus { id, .. }, _) = until("creating a workflow", STEP_MAX, async || {
+            let new = self.request(&key, second, tenant);
+            client
+                .ask(async |api| api.create_workflow(DEFAULT_PROJECT, new, None).await)
+                .await
+        })
+        .await?;
+        Ok(id)
+    }
+
+    async fn await_end(&self, client: &mut Client, id: WorkflowId, was_cancelled: bool) -> Checked<Ended> {
         let status = until("the end of a workflow", STEP_MAX, async || {
             self.poll(client, id).await
         })
@@ -457,8 +477,11 @@ impl Run {
                     api.receive_delivered(queue, request, ReceiveMode::Key(None), &context, stop)
                         .await
                 });
+            let invoked = now_us();
             for Delivered { received, job } in receive.await.unwrap_or_default() {
                 let context = job.ok_or_else(|| format!("{received:?} is no job"))?;
+                let delivery = context.workflow.map(|id| (id, invoked..now_us()));
+                self.deliveries.borrow_mut().extend(delivery);
                 if client.chance(5) && self.give_back(&mut client, &received).await {
                     continue;
                 }

@@ -306,8 +306,18 @@ impl Generator {
         let mut seen = Vec::new();
         for queue in self.queues.into_iter().filter(|_| tables.has_records()) {
             let messages = tables.queue_messages_from(queue, Position::MIN);
-            self.jobs
-                .extend(messages.filter_map(|it| tables.job_id_at(queue, it.position)));
+            for position in messages.map(|it| it.position) {
+                let Some(id) = tables.job_id_at(queue, position) else {
+                    continue;
+                };
+                self.jobs.insert(id);
+                if tables.job_record(id).is_some_and(|it| it.member.is_some()) {
+                    let is_paused = tables.is_held_by_pause(queue, position.lane);
+                    let is_limited = tables.held_by_key(queue, Some(position.lane)).contains(&true);
+                    seen.extend(is_paused.then(|| "workflow tenant paused".to_owned()));
+                    seen.extend(is_limited.then(|| "workflow tenant limited".to_owned()));
+                }
+            }
         }
         self.jobs.retain(|id| {
             let Some(JobView { record, .. }) = tables.job_view(*id, now) else {
