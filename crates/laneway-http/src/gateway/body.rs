@@ -197,16 +197,18 @@ impl BodyReader {
         }
         let mut decoded = Buffer::with_capacity(capacity);
         let corrupt = |error| ApiError::bad_body(format!("the gzip body is corrupt: {error}"));
+        let mut length = 0;
         while std::io::copy(&mut decoder.by_ref().take(GZIP_STEP_BYTES), &mut decoded).map_err(corrupt)? > 0 {
-            let length = decoded.as_ref().len();
+            let before = std::mem::replace(&mut length, decoded.as_ref().len());
             self.check_size(length)?;
             if length > SMALL_BYTES_MAX {
                 self.extend_turn(&mut received.held, length, length).await?;
             }
             self.reserve(&mut received.held, length, 0)?;
+            self.pause_if_large(before..length, capacity).await;
             tokio::task::yield_now().await;
         }
-        received.length = decoded.as_ref().len();
+        received.length = length;
         received.held.shrink_claim();
         received.bytes = decoded.into();
         offload_rest(received.length).await;
@@ -256,6 +258,8 @@ impl BodyReader {
                 turn_ends = Some(Instant::now() + TURN_MAX);
             }
             self.reserve(&mut held, length, capacity)?;
+            let pause = self.pause_if_large(length - data.len()..length, announced).await;
+            turn_ends = turn_ends.map(|end| end + pause);
             if first.is_empty() {
                 first = data;
             } else {

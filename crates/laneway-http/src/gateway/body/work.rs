@@ -1,11 +1,12 @@
 //! Reserves a request's peak memory between receiving its body and doing its work.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use laneway_node::internal::runtime::release_memory;
 use laneway_node::memory::{Class, Peak, Size};
 use laneway_wire::limits::ITEMS_MAX;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{BodyReader, Received, WAIT_MAX};
 use crate::error::ApiError;
@@ -15,6 +16,9 @@ use crate::json;
 /// An idle thread takes a quarter of a second to give up its memory.
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
 const RELEASE_ATTEMPTS: usize = 6;
+
+/// A body is compared with the measured process when it passes this size.
+const LARGE_BYTES: usize = 8 << 20;
 
 /// A container's limit also counts the program's code and its sockets, which the measure leaves out.
 const UNMEASURED_BYTES_MAX: u64 = 16 << 20;
@@ -121,17 +125,41 @@ impl BodyReader {
         if received.headroom.is_none() {
             received.headroom = Some(Box::new(self.memory.reserve_headroom().await));
         }
-        let mut attempts = 0..RELEASE_ATTEMPTS;
-        while let missing @ 1.. = self.missing_bytes(received, peak) {
-            if attempts.next().is_none() {
-                let taken = (self.memory.plan().peak_max(0) + missing).saturating_sub(deciding);
-                return Err(self.refusal(deciding, taken));
+        let missing = self.await_release(received.bytes.len(), peak).await;
+        if missing > 0 {
+            let taken = (self.memory.plan().peak_max(0) + missing).saturating_sub(deciding);
+            return Err(self.refusal(deciding, taken));
+        }
+        Ok(())
+    }
+
+    /// Pauses a body once, when it becomes large, because the previous request may still be writing its log
+    /// entry. `expected` is its size, or 0 if that is unknown. Returns how long it has paused.
+    pub(super) async fn pause_if_large(&self, lengths: Range<usize>, expected: usize) -> Duration {
+        if !lengths.contains(&LARGE_BYTES) {
+            return Duration::ZERO;
+        }
+        let start = Instant::now();
+        let body = if expected > 0 {
+            expected
+        } else {
+            self.body_bytes_max
+        };
+        Box::pin(self.await_release(lengths.end, body as u64 + self.bytes_max())).await;
+        start.elapsed()
+    }
+
+    /// Waits a moment for the process to have room for `peak`, and returns what is still missing.
+    async fn await_release(&self, body_bytes: usize, peak: u64) -> u64 {
+        for _ in 0..RELEASE_ATTEMPTS {
+            if self.missing_bytes(body_bytes, peak) == 0 {
+                return 0;
             }
             // Each poll of a large request takes a thread, so this gets a task of its own.
             tokio::spawn(release_memory());
             sleep(RELEASE_PAUSE).await;
         }
-        Ok(())
+        self.missing_bytes(body_bytes, peak)
     }
 
     /// The highest estimate, but no more than an idle process has room for.
@@ -145,14 +173,14 @@ impl BodyReader {
     /// runs alone is measured, so memory that does not fall stops no other.
     pub(super) fn is_tight(&self, received: &Received, peak: u64) -> bool {
         peak > self.memory.plan().share(Class::Work).max(received.measured_peak)
-            && self.missing_bytes(received, peak.saturating_add(self.bytes_max())) > 0
+            && self.missing_bytes(received.bytes.len(), peak.saturating_add(self.bytes_max())) > 0
     }
 
     /// By how much the process holds too much for `peak`, which includes the body.
-    fn missing_bytes(&self, received: &Received, peak: u64) -> u64 {
+    fn missing_bytes(&self, body_bytes: usize, peak: u64) -> u64 {
         let needed = peak
             .saturating_add((self.measure)())
-            .saturating_sub(received.bytes.len() as u64);
+            .saturating_sub(body_bytes as u64);
         let plan = self.memory.plan();
         let unmeasured = UNMEASURED_BYTES_MAX.min(plan.limit.bytes / 16);
         needed.saturating_sub(plan.resident.min(plan.limit.bytes - unmeasured))
@@ -256,6 +284,19 @@ mod tests {
         assert!(timeout(Duration::from_millis(200), &mut waiting).await.is_err());
         RESIDENT.set(140 * MIB);
         waiting.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_body_pauses_while_the_process_holds_much() {
+        let (reader, headers) = (reader(256), HeaderMap::new());
+        for (resident_mib, body_mib, pauses) in [(190, 9, true), (190, 7, false), (50, 9, false)] {
+            RESIDENT.set(resident_mib * MIB);
+            let start = Instant::now();
+            let body = vec![b'1'; body_mib << 20].into();
+            let received = reader.read_verbatim(&headers, body).await.unwrap();
+            assert_eq!(received.length, body_mib << 20);
+            assert_eq!(start.elapsed() >= RELEASE_PAUSE, pauses);
+        }
     }
 
     #[tokio::test(start_paused = true)]
