@@ -6,6 +6,7 @@ pub(crate) mod call;
 mod controls;
 pub(crate) mod groups;
 mod job_defaults;
+mod log;
 pub(crate) mod message;
 pub(crate) mod queue;
 pub(crate) mod quotas;

@@ -123,9 +123,11 @@ pub mod jobs {
     pub use crate::messages::jobs::delete::DeletedBatch;
     pub use crate::messages::jobs::failures::{Failures, FrequentError};
     pub use crate::messages::jobs::find::JobLabel;
+    pub use crate::messages::jobs::log::{JobLog, LogLine};
     pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
     pub use crate::messages::jobs::select::JobSelection;
+    pub use crate::messages::jobs::store_logs::DeliveryLog;
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
 }
 

@@ -47,6 +47,7 @@ pub(crate) use words;
 mod groups;
 mod jobs;
 mod limits;
+mod log;
 mod message;
 mod queue;
 mod redrive;
@@ -63,6 +64,7 @@ pub use jobs::{
     WaitingFor,
 };
 pub use limits::{JobCounts, KeyLimits, PriorityCounts, QueueLimits};
+pub use log::{DeliveryLog, DeliveryLogLine};
 pub(crate) use message::attributes;
 pub use message::{
     Attributes, MessageState, PeekPage, PeekedMessage, ReceiveOptions, ReceiveRequest, ReceiveResponse,

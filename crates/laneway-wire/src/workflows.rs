@@ -172,6 +172,31 @@ pub struct Job {
     /// or `groupPaused`. Absent if it waits only for a worker, and in the response to a `waitTime`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_by: Option<String>,
+    /// Absent if it has logged nothing, and in a listing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<JobLog>,
+}
+
+/// The last 16 KiB that a job has logged, over all its attempts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct JobLog {
+    /// Oldest first.
+    pub lines: Vec<JobLogLine>,
+    /// How many older lines were dropped.
+    pub dropped: u64,
+}
+
+/// A line of a job's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct JobLogLine {
+    /// When it was logged by the worker's clock, RFC 3339.
+    pub at: String,
+    /// The attempt that logged it, counted from 1.
+    pub attempt: u32,
+    /// As it was logged, up to 4 KiB.
+    pub text: String,
 }
 
 /// Body of a wake.

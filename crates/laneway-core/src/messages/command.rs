@@ -75,9 +75,8 @@ impl MessageCommand {
             }
             Operation::Control(ControlOp::SendKept(send, _, keeps)) => {
                 let lanes = send.lanes.iter_mut().map(|lane| &mut lane.block);
-                lanes
-                    .chain(keeps.iter_mut().filter_map(Keep::block_mut))
-                    .collect()
+                let arguments = keeps.iter_mut().filter_map(Keep::block_mut);
+                lanes.chain(arguments).collect()
             }
             Operation::Control(ControlOp::Report(_, values)) => values.iter_mut().flatten().collect(),
             Operation::Control(ControlOp::Sleep(sleeps)) => {
@@ -85,6 +84,7 @@ impl MessageCommand {
                 copies.map(|copy| &mut copy.block).collect()
             }
             Operation::Control(ControlOp::Wake(_, signal)) => vec![signal],
+            Operation::Control(ControlOp::StoreLogs(new)) => new.iter_mut().map(|it| &mut it.block).collect(),
             Operation::Control(ControlOp::RestoreJobs(jobs)) => {
                 jobs.iter_mut().map(|job| &mut job.options.arguments).collect()
             }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::{GiveBack, JobId, Keep, Recipient, RestoredJob, Sleep};
+use super::jobs::{GiveBack, JobId, Keep, NewLog, Recipient, RestoredJob, Sleep};
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
     SendBatch, SendLane, Settle, Transfer,
@@ -156,6 +156,8 @@ pub enum ControlOp {
     RestoreJobs(Vec<RestoredJob>),
     /// Like `PurgeWaiting`, but looks only at the lanes of one group.
     PurgeGroup(PurgeWaiting, String),
+    /// The reply is that of a settle.
+    StoreLogs(Vec<NewLog>),
 }
 
 /// One step of a purge that spares the messages in flight.

@@ -114,6 +114,9 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         Operation::Control(ControlOp::Sleep(sleeps)) => sleeps
             .iter()
             .all(|sleep| owns(sleep.receipt.position.lane.slot())),
+        Operation::Control(ControlOp::StoreLogs(logs)) => {
+            logs.iter().all(|log| owns(log.receipt.position.lane.slot()))
+        }
         Operation::Control(ControlOp::Wake(id, _)) => owns(id.slot()),
         Operation::Control(ControlOp::Cancel(position)) => owns(position.lane.slot()),
         Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers

@@ -12,6 +12,7 @@ use laneway_wire::limits::{PREFETCH_ATTEMPTS_MIN, WANT_HINTS_HEADER};
 use laneway_wire::queues as wire;
 
 use super::call::Call;
+use super::log::Logs;
 use super::message::{attributes, text};
 use super::settle;
 use crate::error::ApiError;
@@ -24,7 +25,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 400;
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::JobReceiveRequest = call.body()?;
+    let mut body: wire::JobReceiveRequest = call.body()?;
     let queue = call.queue().await?;
     let request = ReceiveRequest {
         messages_max: body.max_messages.unwrap_or(1),
@@ -54,6 +55,8 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
                 "a receive with ack cannot have a waitTime; nothing was done",
             ));
         }
+        let logs = Logs::take(&mut body.results, |it| (&it.receipt, &mut it.log));
+        logs.store(&call, &queue).await;
         let mut acks = Vec::from_iter(body.ack.into_iter().map(|receipt| (receipt, None)));
         let results = body.results.into_iter();
         acks.extend(results.map(|ack| (ack.receipt, ack.result.map(settle::text))));
@@ -138,6 +141,7 @@ fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHint
     hints.needs_backoff = queue.settings.retry.is_none();
     if level >= FeatureLevel::RELEASE_0_8 {
         hints.acks_take_results = true;
+        hints.keeps_logs = true;
         hints.may_prefetch_jobs =
             !has_controls && !queue.is_fifo() && received.iter().all(|it| may_wait(it, queue, confirms));
     }

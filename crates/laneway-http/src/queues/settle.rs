@@ -5,11 +5,12 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::internal::jobs::GiveBack;
-use laneway_node::messages::{Error, ErrorCode, SettleAction, SettleError, SettleRequest};
+use laneway_node::messages::{Error, ErrorCode, QueueRef, SettleAction, SettleError, SettleRequest};
 use laneway_wire::queues as wire;
 use serde_json::value::RawValue;
 
 use super::call::Call;
+use super::log::Logs;
 use crate::error::ApiError;
 use crate::failures::describe_nacks;
 use crate::gateway::Gateway;
@@ -29,17 +30,23 @@ pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response
 
 pub(crate) async fn ack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::JobAckRequest { receipts, .. } = call.body()?;
+    let wire::JobAckRequest { mut receipts, .. } = call.body()?;
+    let queue = call.queue().await?;
+    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
+    logs.store(&call, &queue).await;
     let items = receipts
         .into_iter()
         .map(|ack| ((ack.receipt, SettleAction::Ack), ack.result.map(text)));
     let (actions, results) = items.unzip();
-    settle(&call, actions, With::Values(results)).await
+    settle(&call, &queue, actions, With::Values(results)).await
 }
 
 pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::ReleaseRequest { receipts, .. } = call.body()?;
+    let wire::ReleaseRequest { mut receipts, .. } = call.body()?;
+    let queue = call.queue().await?;
+    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
+    logs.store(&call, &queue).await;
     let actions = receipts.into_iter().map(|release| {
         let action = match release.delay {
             None | Some(0) => SettleAction::Release,
@@ -50,13 +57,15 @@ pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Respon
         };
         (release.receipt, action)
     });
-    settle(&call, actions.collect(), With::GiveBack(GiveBack::All)).await
+    settle(&call, &queue, actions.collect(), With::GiveBack(GiveBack::All)).await
 }
 
 pub(crate) async fn sleep(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::SleepRequest { receipts, .. } = call.body()?;
+    let wire::SleepRequest { mut receipts, .. } = call.body()?;
     let queue = call.queue().await?;
+    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
+    logs.store(&call, &queue).await;
     let echoes = echoes(receipts.iter().map(|item| &item.receipt));
     let sleeps: Vec<_> = receipts
         .into_iter()
@@ -69,8 +78,10 @@ pub(crate) async fn sleep(gateway: Gateway, request: Request) -> Result<Response
 
 pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::DetailedNackRequest { receipts, .. } = call.body()?;
+    let wire::DetailedNackRequest { mut receipts, .. } = call.body()?;
     let queue = call.queue().await?;
+    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
+    logs.store(&call, &queue).await;
     let details = receipts
         .iter()
         .map(|nack| {
@@ -86,13 +97,21 @@ pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response,
         let (delay_seconds, error) = (nack.delay, nack.error);
         (nack.receipt, SettleAction::Nack { delay_seconds, error })
     });
-    settle(&call, actions.collect(), With::GiveBack(GiveBack::UnknownJobs)).await
+    settle(
+        &call,
+        &queue,
+        actions.collect(),
+        With::GiveBack(GiveBack::UnknownJobs),
+    )
+    .await
 }
 
 pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::DeadLetterRequest { receipts, .. } = call.body()?;
+    let wire::DeadLetterRequest { mut receipts, .. } = call.body()?;
     let queue = call.queue().await?;
+    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
+    logs.store(&call, &queue).await;
     let details = receipts
         .iter()
         .map(|item| {
@@ -116,7 +135,9 @@ pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Re
 
 pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::ProgressRequest { receipts, .. } = call.body()?;
+    let wire::ProgressRequest { mut receipts, .. } = call.body()?;
+    let queue = call.queue().await?;
+    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
     let items = receipts.into_iter().map(|change| {
         let seconds = change.visibility_timeout;
         (
@@ -125,7 +146,10 @@ pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Res
         )
     });
     let (actions, progress) = items.unzip();
-    settle(&call, actions, With::Values(progress)).await
+    // The leases come first, since they may be about to end.
+    let response = settle(&call, &queue, actions, With::Values(progress)).await?;
+    logs.store(&call, &queue).await;
+    Ok(response)
 }
 
 pub(super) fn text(value: Box<RawValue>) -> Bytes {
@@ -140,10 +164,10 @@ enum With {
 
 async fn settle(
     call: &Call,
+    queue: &QueueRef,
     receipts: Vec<(String, SettleAction)>,
     with: With,
 ) -> Result<Response, ApiError> {
-    let queue = call.queue().await?;
     let echoes = echoes(receipts.iter().map(|(receipt, _)| receipt));
     let request = SettleRequest {
         receipts,
@@ -151,8 +175,8 @@ async fn settle(
     };
     let (messages, key) = (call.messages(), call.idempotency_key()?);
     let outcomes = match with {
-        With::Values(values) => messages.report(&queue, request, values, key).await?,
-        With::GiveBack(which) => messages.give_back(&queue, request, which, key).await?,
+        With::Values(values) => messages.report(queue, request, values, key).await?,
+        With::GiveBack(which) => messages.give_back(queue, request, which, key).await?,
     };
     let results = results(call, echoes, outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))

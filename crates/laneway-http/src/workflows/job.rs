@@ -130,7 +130,8 @@ pub(super) fn disclose(call: &Call, mut status: JobStatus) -> wire::Job {
     status
         .arguments
         .take_if(|_| call.caller().check(Permission::Peek).is_err());
-    if status.result.is_some() || status.progress.is_some() || status.arguments.is_some() {
+    let values = [&status.result, &status.progress, &status.arguments];
+    if values.iter().any(|value| value.is_some()) || status.log.is_some() {
         record_job_read(
             &call.gateway,
             &status.job.record.queue_name,

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use laneway_core::time::WallTime;
 use laneway_node::internal::jobs::{
-    Attempt, AttemptEnd, JobDetails, JobEnd, JobState, JobStatus, JobWait, LEASE_EXPIRED,
+    Attempt, AttemptEnd, JobDetails, JobEnd, JobLog, JobState, JobStatus, JobWait, LEASE_EXPIRED,
 };
 use laneway_node::internal::workflows::{StepCounts, StepState, When, WorkflowState, WorkflowStatus};
 use laneway_wire::workflows as wire;
@@ -34,6 +35,7 @@ pub(super) fn job(status: JobStatus) -> wire::Job {
         .filter(|_| view.state != JobState::Succeeded);
     job.progress = status.progress.as_deref().and_then(json::raw);
     job.result = status.result.as_deref().and_then(json::raw);
+    job.log = status.log.as_deref().map(log);
     job.reason = record.end.and_then(|(_, end)| failure(end));
     job.workflow = record.member.map(|member| member.workflow.to_string());
     job.step = view.step;
@@ -83,6 +85,18 @@ fn add_details(job: &mut wire::Job, JobDetails { spec, attempts, .. }: JobDetail
             .map(|us| Duration::from_micros(us).as_secs_f64());
     }
     job.timeline = attempts.into_iter().map(attempt).collect();
+}
+
+fn log(log: &JobLog) -> wire::JobLog {
+    let lines = log.lines().map(|(at_ms, attempt, text)| {
+        let mut line = wire::JobLogLine::default();
+        line.at = stamp::millis(WallTime(at_ms.saturating_mul(1_000)));
+        (line.attempt, line.text) = (attempt, text.to_owned());
+        line
+    });
+    let mut shown = wire::JobLog::default();
+    (shown.lines, shown.dropped) = (lines.collect(), log.dropped());
+    shown
 }
 
 fn attempt(

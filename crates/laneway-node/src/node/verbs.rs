@@ -216,6 +216,7 @@ verbs! {
         184, level 8: messages::peek_scan::ScanStuck => replicas,
         190, level ANY: messages::subscriptions::status::ReadStatuses => messages,
         187, level 8: messages::jobs::list::ListOpenJobs => replicas,
+        188, level 8: messages::jobs::store_logs::ReadLog => replicas,
         197, level 7: messages::jobs::records::ReadLargeJob => replicas,
         198, level 7: messages::jobs::sleep::SleepJobs => replicas,
         199, level 7: messages::jobs::find::FindUnique => replicas,

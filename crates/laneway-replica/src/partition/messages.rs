@@ -228,6 +228,10 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             operation: Operation::Control(ControlOp::Sleep(sleeps)),
             ..
         } => ITEM_BYTES * sleeps.len(),
+        MessageCommand::Queue {
+            operation: Operation::Control(ControlOp::StoreLogs(logs)),
+            ..
+        } => ITEM_BYTES * logs.len(),
         MessageCommand::Queue { operation, .. } => operation
             .as_settle()
             .map_or(0, |settle| settle.receipts.iter().map(settle_bytes).sum()),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use laneway_client::wire::workflows::{
-    Job, JobPage, JobState, WakeRequest, Workflow, WorkflowPage, WorkflowState,
+    Job, JobLog, JobPage, JobState, WakeRequest, Workflow, WorkflowPage, WorkflowState,
 };
 use laneway_client::{Client, ClientError, JobAction};
 use serde_json::value::RawValue;
@@ -322,9 +322,13 @@ fn describe_job(job: &Job) -> String {
             ("error", job.error.as_ref()),
         ],
     );
-    if job.timeline.len() < 2 {
-        return text;
+    if job.timeline.len() > 1 {
+        text += &describe_attempts(job);
     }
+    text + &job.log.as_ref().map(describe_log).unwrap_or_default()
+}
+
+fn describe_attempts(job: &Job) -> String {
     let mut table = Table::new(["ATTEMPT", "STARTED AT", "WORKER", "OUTCOME", "ERROR"]);
     for attempt in &job.timeline {
         table.row([
@@ -335,7 +339,23 @@ fn describe_job(job: &Job) -> String {
             attempt.error.clone().unwrap_or_default(),
         ]);
     }
-    format!("{text}\n{table}")
+    format!("\n{table}")
+}
+
+fn describe_log(log: &JobLog) -> String {
+    let mut table = Table::new(["ATTEMPT", "LOGGED AT", "TEXT"]);
+    for line in &log.lines {
+        // A stack trace keeps its lines.
+        let mut start = (line.attempt.to_string(), line.at.clone());
+        for text in line.text.lines() {
+            let (attempt, at) = std::mem::take(&mut start);
+            table.whole_row([attempt, at, text.replace('\t', "    ")]);
+        }
+    }
+    match log.dropped {
+        0 => format!("\n{table}"),
+        dropped => format!("\nOlder lines that were dropped from the log: {dropped}\n{table}"),
+    }
 }
 
 fn describe_workflow(workflow: &Workflow) -> String {

@@ -22,7 +22,7 @@ impl<const N: usize> Table<N> {
         self.rows.push(cells.map(|cell| cut(&cell)));
     }
 
-    /// A row of which nothing is cut: its cells are the broker's own words.
+    /// A row of which nothing is cut.
     pub(super) fn whole_row(&mut self, cells: [String; N]) {
         self.rows.push(cells.map(|cell| masked(&cell)));
     }

@@ -21,7 +21,7 @@ mod workflows;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use laneway_core::ids::{BundleId, CatalogVersion, LaneId, QueueId, Slot};
+use laneway_core::ids::{BundleId, CatalogVersion, LaneId, Offset, QueueId, Slot};
 use laneway_core::internal::controls::{ControlItem, ControlState};
 use laneway_core::internal::jobs::{JobEnd, JobId, JobRetry, Keep};
 use laneway_core::internal::workflows::{Workflow, WorkflowId};
@@ -82,6 +82,8 @@ struct Choices {
     /// The lanes of a receive that takes only retries. It may be short, and ignores priorities.
     retry_lanes: Option<Vec<laneway_core::ids::LaneId>>,
     is_fair: bool,
+    /// Where the arguments of the jobs that get a log were before the command.
+    arguments: BTreeMap<JobId, Offset>,
 }
 
 #[derive(Clone, Debug)]

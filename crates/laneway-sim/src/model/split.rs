@@ -5,7 +5,7 @@ use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{DeadLetterId, LaneId, Slot};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::state::{MessagePart, StateCommand, Transaction};
-use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::messages::{MessageCommand, Operation, Receipt};
 use laneway_core::reply::StoreChange;
 use laneway_core::slots::{SlotTable, Split, SplitReply};
 
@@ -86,6 +86,7 @@ impl Model {
 /// The slots that a command must find here. Other commands act on whichever rows there are.
 fn named_slots(command: &Command) -> Vec<Slot> {
     let of_push = |push: &Push| Slot::of(push.queue, &push.lane);
+    let of_receipt = |receipt: &Receipt| receipt.position.lane.slot();
     let of_bundle = |bundle: &Bundle| -> Vec<Slot> {
         let acks = bundle.acks.iter().map(|ack| ack.lane.slot());
         bundle.pushes.iter().map(of_push).chain(acks).collect()
@@ -132,20 +133,17 @@ fn named_slots(command: &Command) -> Vec<Slot> {
                 .map(|(receipt, _)| receipt.position.lane.slot())
                 .collect(),
             Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
-                transfers
-                    .iter()
-                    .map(|moved| moved.receipt.position.lane.slot())
-                    .collect()
+                transfers.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
             Operation::Control(ControlOp::Requeue(copies)) => {
                 copies.iter().map(|copy| copy.from.lane.slot()).collect()
             }
-            Operation::Control(ControlOp::Start(receipts)) => receipts
-                .iter()
-                .map(|receipt| receipt.position.lane.slot())
-                .collect(),
+            Operation::Control(ControlOp::Start(all)) => all.iter().map(of_receipt).collect(),
             Operation::Control(ControlOp::Sleep(sleeps)) => {
-                sleeps.iter().map(|it| it.receipt.position.lane.slot()).collect()
+                sleeps.iter().map(|it| of_receipt(&it.receipt)).collect()
+            }
+            Operation::Control(ControlOp::StoreLogs(logs)) => {
+                logs.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
             Operation::Control(ControlOp::Wake(id, _)) => vec![id.slot()],
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],

@@ -202,6 +202,7 @@ fn sleeping_jobs_match_the_model() {
         "job asleep after a failure",
         "job asleep and woken",
         "job with two signals",
+        "job dormant with a log",
         "purged a part",
     ];
     run(Scope::Sleeps, &wanted);

@@ -524,3 +524,14 @@ fn raised_record_limits_are_golden() {
         Some(row)
     );
 }
+
+#[test]
+fn storing_a_log_is_golden() {
+    let operation = ControlOp::StoreLogs(vec![NewLog {
+        receipt: RECEIPT,
+        replaces: Offset(5),
+        block: Block { at: 6, bytes: 7 },
+    }]);
+    let stored = golden("job-log-1.bin", &encode(&operation));
+    assert_eq!(decode(&stored).ok(), Some(operation));
+}

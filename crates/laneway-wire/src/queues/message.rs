@@ -168,6 +168,9 @@ pub struct WorkerHints {
     /// `prefetch`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_prefetch_jobs: bool,
+    /// Every node accepts a job's `log`. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_logs: bool,
 }
 
 /// One delivery of a message.

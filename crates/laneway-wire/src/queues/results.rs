@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{ReceivedMessage, SendResult, SettleResult, WorkerHints};
+use super::{DeliveryLog, ReceivedMessage, SendResult, SettleResult, WorkerHints};
 
 /// Response to a send.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -188,6 +188,9 @@ pub struct JobAck {
     /// job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<RawValue>>,
+    /// What the job has logged in this delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<DeliveryLog>,
 }
 
 /// Body of a visibility change.
@@ -215,6 +218,9 @@ pub struct ProgressChange {
     /// Any JSON value of up to 4 KiB. It is ignored unless the message is a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Box<RawValue>>,
+    /// What the job has logged in this delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<DeliveryLog>,
 }
 
 /// Body of a request that puts running jobs to sleep.
@@ -237,4 +243,7 @@ pub struct JobSleep {
     /// Seconds until it is ready if nothing wakes it, up to 366 days.
     #[serde(deserialize_with = "super::required_seconds")]
     pub delay: u32,
+    /// What the job has logged in this delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<DeliveryLog>,
 }

@@ -8,7 +8,7 @@ use serde::de::value::MapDeserializer;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-use super::ErrorDetail;
+use super::{DeliveryLog, ErrorDetail};
 use crate::input;
 
 /// Body of an ack, a release or a start.
@@ -52,6 +52,9 @@ pub struct Release {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub delay: Option<u32>,
+    /// What the job has logged in this delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<DeliveryLog>,
 }
 
 /// Body of a nack, with the fields that release 0.3 had.
@@ -114,6 +117,9 @@ pub struct DetailedNack {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub stack: Option<String>,
+    /// What the job has logged in this delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<DeliveryLog>,
 }
 
 /// Body of a request to dead-letter received messages.
@@ -145,6 +151,9 @@ pub struct Rejection {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub stack: Option<String>,
+    /// What the job has logged in this delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<DeliveryLog>,
 }
 
 /// Body of a visibility change.

@@ -28,6 +28,7 @@ const FILES: [&str; 96] = [
     "sleeping-jobs-entry-1.bin",
     "sleeping-jobs-rows-1.bin",
     "group-exceptions-1.bin",
+    "job-log-1.bin",
     "entry-pack-lanes-v2.bin",
     "entry-packed-offsets-v2.bin",
     "rows-lane-pack-v1.bin",

@@ -6,7 +6,7 @@ use super::JobId;
 use crate::command::Block;
 use crate::ids::{Offset, QueueId};
 use crate::messages::stored_group::StoredSpec;
-use crate::messages::{Position, RetryPolicy, Settings};
+use crate::messages::{Position, Receipt, RetryPolicy, Settings};
 use crate::time::WallTime;
 
 /// Attempts that a record remembers.
@@ -78,6 +78,15 @@ pub struct RestoredJob {
     pub options: JobOptions,
 }
 
+/// Replaces a running job's frame of arguments with one that also has its log. Needs feature level 8.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLog {
+    pub receipt: Receipt,
+    /// The frame that the new one was made from. If the job has another by now, nothing changes.
+    pub replaces: Offset,
+    pub block: Block,
+}
+
 /// What the sender says about a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredSpec", into = "StoredSpec")]
@@ -115,7 +124,7 @@ impl JobRetry {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JobDetails {
     pub spec: JobSpec,
-    /// A frame in the slot's value lane.
+    /// A frame in the slot's value lane. From feature level 8, it also holds the job's log.
     pub arguments: Offset,
     pub argument_bytes: u32,
     /// When it last became ready other than for a retry.

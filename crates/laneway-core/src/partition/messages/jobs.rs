@@ -10,6 +10,7 @@ mod dormant;
 pub(super) mod index;
 mod lifecycle;
 mod list;
+mod log;
 mod packs;
 mod query;
 mod restore;

@@ -338,6 +338,7 @@ impl MessageCommand {
                 | ControlOp::Expire
                 | ControlOp::Supersede
                 | ControlOp::Sleep(_)
+                | ControlOp::StoreLogs(_)
                 | ControlOp::PurgeWaiting(_)
                 | ControlOp::PurgeGroup(..)
                 | ControlOp::Report(..)

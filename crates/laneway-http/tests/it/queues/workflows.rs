@@ -3,6 +3,7 @@
 mod actions;
 mod held;
 mod history;
+mod log;
 mod named;
 mod operations;
 mod prefetch;
@@ -433,8 +434,10 @@ async fn results_and_progress_of_an_encrypted_queue_are_not_stored_in_the_clear(
     let message = next(broker, "q").await;
     assert_eq!(message["job"]["signal"], SECRET);
     report(broker, &message, SECRET.into()).await;
+    log::extend(broker, &message, &[SECRET]).await;
     ack(broker, "q", &message, SECRET.into()).await;
     let job = read(broker, &path("jobs", &message["job"]["id"])).await;
+    assert_eq!([&job["arguments"], &job["log"]["lines"][0]["text"]], [SECRET; 2]);
     assert_eq!([&message["body"], &job["progress"], &job["result"]], [SECRET; 3]);
     let holds = |text: &str| broker.holds(text.as_bytes());
     assert!(holds("a-visible-name") && !holds(SECRET));

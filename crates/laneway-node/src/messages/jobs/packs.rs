@@ -159,6 +159,7 @@ mod tests {
             result: Some("r".into()),
             arguments: Some("a".into()),
             signal: None,
+            log: None,
         };
         let stored = b"pack\x01\x01\x09\x20\x01\x09\x03\x02\x01p\x01q\x03\x04\x05\0\x01\x06\0\x07\0\0\0\0\x08\0\0\0\x01\x01r\0\0\x01\x01a";
         let mut blob = Vec::new();

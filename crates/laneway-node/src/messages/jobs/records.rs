@@ -12,7 +12,8 @@ use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};
 
 use super::errors::{done_but_unread, job_not_found, refused};
-use super::request::{ARGUMENT_BYTES_MAX, ARGUMENTS_MARK};
+use super::log::{self, JobLog, LOG_BYTES_MAX};
+use super::request::ARGUMENT_BYTES_MAX;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
 use crate::messages::Messages;
@@ -44,7 +45,7 @@ pub(crate) const LARGE_RECORD_BYTES: u64 = RECORD_BYTES + RESULT_BYTES_MAX as u6
 
 /// Room for one job with a small result, or for one workflow.
 pub(crate) const RECORD_BYTES: u64 =
-    (JOB_BYTES + SMALL_RESULT_BYTES_MAX + PROGRESS_BYTES_MAX + ARGUMENT_BYTES_MAX) as u64;
+    (JOB_BYTES + SMALL_RESULT_BYTES_MAX + PROGRESS_BYTES_MAX + ARGUMENT_BYTES_MAX + LOG_BYTES_MAX) as u64;
 
 pub(crate) type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
@@ -59,6 +60,9 @@ pub struct JobStatus {
     /// The value of its wake, until it ends. Only its leader has it.
     #[serde(skip)]
     pub signal: Option<Bytes>,
+    /// The gateway takes it from the frame of the arguments.
+    #[serde(skip)]
+    pub log: Option<Box<JobLog>>,
 }
 
 impl JobStatus {
@@ -69,6 +73,7 @@ impl JobStatus {
             result: None,
             arguments: None,
             signal: None,
+            log: None,
         }
     }
 
@@ -77,7 +82,8 @@ impl JobStatus {
         let values = self.progress.iter().chain(&self.result).chain(&self.arguments);
         let attempts = record.details.as_ref().map_or(0, |it| it.attempts.len());
         let error = record.error.as_deref().map_or(0, str::len);
-        (JOB_BYTES + ATTEMPT_BYTES * attempts + values.map(Bytes::len).sum::<usize>() + error) as u64
+        let log = self.log.as_deref().map_or(0, JobLog::bytes);
+        (JOB_BYTES + ATTEMPT_BYTES * attempts + values.map(Bytes::len).sum::<usize>() + error + log) as u64
     }
 }
 
@@ -168,6 +174,7 @@ fn read_values<E>(
             result,
             arguments,
             signal,
+            log: None,
         };
         bytes += status.bytes();
         all.push(status);
@@ -373,7 +380,9 @@ impl Messages {
         // The state of a job stays readable without the key.
         job.arguments = job.arguments.take().and_then(|mut stored| {
             self.keyring.open_body(&mut stored).ok()?;
-            Some(stored.slice_ref(stored.strip_prefix(ARGUMENTS_MARK)?))
+            let (arguments, log) = log::decode(&stored)?;
+            job.log = (log.bytes() > 0).then(|| Box::new(log));
+            Some(arguments)
         });
         let mut values = job.progress.iter_mut().chain(&mut job.result);
         values.try_for_each(|value| self.keyring.open_body(value))

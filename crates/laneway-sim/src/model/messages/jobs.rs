@@ -141,6 +141,7 @@ impl MessageModel {
             }
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_all(queue, &sleeps)),
             ControlOp::Wake(job, signal) => return Ok(self.wake(queue, job, signal)),
+            ControlOp::StoreLogs(logs) => return Ok(self.store_logs(queue, &logs)),
             ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
             ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),
             ControlOp::Expire => self.expire_due(queue),

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use laneway_core::command::{Block, Bundle, Command, DeleteQueue, FinishBundle, PrepareBundle, WithNacks};
 use laneway_core::controls::ControlCommand;
-use laneway_core::ids::{BundleId, PartitionId};
+use laneway_core::ids::{BundleId, Offset, PartitionId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
 use laneway_core::internal::jobs::{JobFilter, JobId, Located, PastAttempts, Signal};
@@ -94,8 +94,10 @@ impl Lockstep {
                 .iter()
                 .for_each(|new| self.write_attempts(new.id));
         }
+        let arguments = self.arguments_before(command);
         let outcome = self.machine.apply(Command::Messages(command.clone()));
         self.model.choices = self.choices(command, &outcome);
+        self.model.choices.arguments = arguments;
         let reply = self.model.apply(command.clone());
         self.model.release_successors();
         self.model.update_parking();
@@ -106,6 +108,20 @@ impl Lockstep {
         same("extra messages stored", self.model.choices.stored.len(), 0)?;
         same("reply", outcome.reply, Reply::Messages(reply.clone()))?;
         Ok(reply)
+    }
+
+    fn arguments_before(&self, command: &MessageCommand) -> BTreeMap<JobId, Offset> {
+        let MessageCommand::Queue {
+            operation: Operation::Control(ControlOp::StoreLogs(logs)),
+            ..
+        } = command
+        else {
+            return BTreeMap::new();
+        };
+        let tables = self.machine.messages();
+        let jobs = logs.iter().filter_map(|log| tables.job_id(log.receipt.position));
+        jobs.filter_map(|id| Some((id, tables.stored_job(id)?.details.as_ref()?.arguments)))
+            .collect()
     }
 
     fn write_attempts(&mut self, id: JobId) {
@@ -318,6 +334,7 @@ impl Lockstep {
         if let Some(view) = &mut view {
             view.record
                 .join_attempts(self.attempts.get(&id).cloned().unwrap_or_default());
+            let log = view.record.values()[2].filter(|_| expected.log.is_some());
             let spec = view.record.details.take().map(|details| details.spec);
             same("what the sender asked for", &spec, &expected.spec)?;
             let lane = value_lane(id.slot());
@@ -335,6 +352,8 @@ impl Lockstep {
                 frames,
                 [expected.progress, expected.result],
             )?;
+            let frame = log.and_then(|offset| self.values.get(&Position { lane, offset }).copied());
+            same("log", frame, expected.log)?;
             let sleep = *view.record.sleep.take().unwrap_or_default();
             let block = |Signal { frame: offset, .. }| self.values.get(&Position { lane, offset }).copied();
             let sleeper = Sleeper {
@@ -345,7 +364,7 @@ impl Lockstep {
             };
             same("sleep", sleeper, expected.sleep)?;
             let signals = sleep.signal.into_iter().chain(sleep.unseen).map(|it| it.frame);
-            for offset in offsets.into_iter().flatten().chain(signals) {
+            for offset in offsets.into_iter().flatten().chain(signals).chain(log) {
                 let is_kept = self
                     .machine
                     .payload_span(lane)

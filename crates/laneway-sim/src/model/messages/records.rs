@@ -5,11 +5,13 @@ use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::internal::controls::REASON_EXPIRED;
 use laneway_core::internal::jobs::{
-    DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, RecordKind, RestoredJob,
+    DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, NewLog, RecordKind, RestoredJob,
 };
 use laneway_core::internal::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
-use laneway_core::messages::{MessageReply, Position, Queue, Rejection, Settle, SettleAction, uuid_v7};
+use laneway_core::messages::{
+    MessageReply, Position, Queue, ReceiptError, Rejection, Settle, SettleAction, uuid_v7,
+};
 use laneway_core::time::WallTime;
 
 use super::sleep::Sleeper;
@@ -21,6 +23,7 @@ pub(super) struct Record {
     pub(super) row: JobRecord,
     pub(super) progress: Option<Block>,
     pub(super) result: Option<Block>,
+    pub(super) log: Option<Block>,
     /// The purged or deleted queue that had its message. The job ends with the next trim.
     pub(super) unswept: Option<QueueId>,
     pub(super) spec: Option<JobSpec>,
@@ -53,6 +56,7 @@ impl Record {
             },
             progress: None,
             result: None,
+            log: None,
             unswept: None,
             spec: None,
             is_packed: false,
@@ -236,6 +240,24 @@ impl MessageModel {
             }
         }
         reply
+    }
+
+    /// Only a live receipt writes a log, and only over the frame that it has read.
+    pub(super) fn store_logs(&mut self, queue: &Queue, logs: &[NewLog]) -> MessageReply {
+        let results = logs.iter().map(|log| {
+            self.check_receipt(queue, log.receipt)?;
+            let id = self.job_at(log.receipt.position);
+            let id = id.filter(|id| self.records[id].row.end.is_none());
+            let id = id.filter(|id| self.choices.arguments.get(id) == Some(&log.replaces));
+            let id = id.ok_or(ReceiptError::Superseded)?;
+            self.choices.arguments.remove(&id);
+            self.record_mut(id).log = Some(log.block);
+            Ok(())
+        });
+        MessageReply::Settled {
+            results: results.collect(),
+            dead_letters_due: false,
+        }
     }
 
     pub(super) fn cancel_job(&mut self, id: JobId) -> Result<WorkflowReply, Rejection> {

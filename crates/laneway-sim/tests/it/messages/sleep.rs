@@ -1,8 +1,9 @@
-//! The generator's sleeps, wakes and purges of waiting messages.
+//! The generator's sleeps, wakes, logs and purges of waiting messages.
 
 use laneway_core::command::Block;
+use laneway_core::ids::Offset;
 use laneway_core::internal::controls::{ControlOp, PurgeWaiting};
-use laneway_core::internal::jobs::{JobRecord, Sleep, SleepCopy};
+use laneway_core::internal::jobs::{JobRecord, NewLog, Sleep, SleepCopy};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::time::WallTime;
 use rand::Rng;
@@ -52,16 +53,39 @@ impl Generator {
                     ControlOp::PurgeWaiting(step)
                 }
             }
+            37..45 => self.draw_logs(),
             _ => return None,
         };
         Some(MessageCommand::on(queue, Operation::Control(operation)))
+    }
+
+    /// Some receipts have ended, and some logs were made from an older frame.
+    fn draw_logs(&mut self) -> ControlOp {
+        let tables = self.pair.machine.messages();
+        let logs = self.receipts.iter().rev().take(6).map(|&(_, receipt)| {
+            let job = tables
+                .job_id(receipt.position)
+                .and_then(|id| tables.stored_job(id));
+            let frame = job
+                .and_then(|job| job.values()[2])
+                .filter(|_| self.rng.random_ratio(3, 4));
+            let at = self.rng.random_range(0..1 << 30);
+            NewLog {
+                receipt,
+                replaces: frame.unwrap_or(Offset(u64::MAX)),
+                block: Block { at, bytes: 7 },
+            }
+        });
+        ControlOp::StoreLogs(logs.collect())
     }
 }
 
 /// The cases that a record shows to be covered.
 pub(super) fn cases(record: &JobRecord, is_dormant: bool) -> Vec<String> {
     let sleep = record.sleep_state();
+    let has_log = record.details.as_ref().is_some_and(|it| it.argument_bytes == 7);
     let all = [
+        ("dormant with a log", has_log && is_dormant),
         ("asleep and dormant", record.is_asleep() && is_dormant),
         ("asleep after a failure", sleep.saved_receives > Some(0)),
         ("asleep and woken", record.is_asleep() && sleep.unseen.is_some()),

@@ -102,8 +102,8 @@ async fn receive_stores_results_and_advertises_that_from_level_8() {
         send(broker, "q", json!(vec![named_job(); 3])).await;
         let got = as_worker(broker, "q", json!({"maxMessages": 3})).await;
         assert_eq!(
-            [&got["hints"]["acksTakeResults"], &got["hints"]["mayPrefetchJobs"]],
-            [&hint; 2]
+            ["acksTakeResults", "mayPrefetchJobs", "keepsLogs"].map(|name| &got["hints"][name]),
+            [&hint; 3]
         );
         let jobs = &got["messages"];
         let acks = json!([

@@ -1,0 +1,135 @@
+//! Adding a delivery's lines to its job's log. Needs feature level 8.
+//!
+//! The gateway reads the job's frame, and proposes a new one in its place.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use laneway_core::ids::{Offset, PartitionId, QueueId};
+use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::NewLog;
+use laneway_core::messages::{Operation, Position, ReceiptError};
+use laneway_raft::FeatureLevel;
+use laneway_replica::Replicas;
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::log::{self, LOG_BYTES_MAX, LogLine, Part};
+use super::request::ARGUMENT_BYTES_MAX;
+use crate::api::RequestError;
+use crate::budget;
+use crate::messages::leader::{Apply, Leader};
+use crate::messages::payloads::write_block;
+use crate::messages::sealing::is_sealed_body;
+use crate::messages::{Messages, Queue, QueueRef, Receipt, SettleError};
+use crate::routing::AtLeader;
+
+/// The outcomes in a request wait no longer for its logs, as when a leader is silent.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A job's progress and its outcome may both bring a log, and one of them then writes again.
+const WRITES_MAX: usize = 2;
+
+/// All that a delivery has logged so far.
+#[derive(Debug)]
+pub struct DeliveryLog {
+    pub receipt: Receipt,
+    /// The lines before these that the worker has dropped.
+    pub dropped: u64,
+    pub lines: Vec<LogLine>,
+}
+
+impl Messages {
+    /// Stores the logs that it can. It reports no failure, because a log must not fail its job.
+    #[doc(hidden)]
+    pub fn store_logs<'a>(&'a self, queue: &'a QueueRef, mut logs: Vec<DeliveryLog>) -> BoxFuture<'a, ()> {
+        let store = async move {
+            let queue = self.resolve(queue).await.ok()?;
+            if !self.router.has_level(FeatureLevel::RELEASE_0_8).await.ok()? {
+                return None;
+            }
+            let bytes = logs.len() * (ARGUMENT_BYTES_MAX + LOG_BYTES_MAX);
+            // A full node leaves the logs out rather than let the outcomes wait.
+            let _grant = budget::reserve_exactly(bytes as u64).now_or_never()?.ok()?;
+            for _ in 0..WRITES_MAX {
+                logs = self.write_logs(&queue, logs).await?;
+            }
+            Some(())
+        };
+        Box::pin(async move { drop(tokio::time::timeout(WAIT_MAX, store).await) })
+    }
+
+    /// Returns the logs whose frames another request may have replaced meanwhile.
+    async fn write_logs(&self, queue: &Queue, logs: Vec<DeliveryLog>) -> Option<Vec<DeliveryLog>> {
+        let frames = Vec::from_iter(logs.iter().map(|log| self.next_frame(queue, log)));
+        let frames = join_all(frames).await.into_iter().enumerate();
+        let frames = BTreeMap::from_iter(frames.filter_map(|(at, frame)| Some((at, frame?))));
+        let changed = Vec::from_iter(frames.keys().map(|at| (*at, logs[*at].receipt)));
+        let command = |part: &[(usize, Receipt)]| {
+            let (mut blob, mut new) = (Vec::new(), Vec::new());
+            for &(at, receipt) in part {
+                let (replaces, frame) = &frames[&at];
+                let block = write_block(&mut blob, |blob| codec::push_frame(blob, "", None, None, frame));
+                new.push(NewLog {
+                    receipt,
+                    replaces: *replaces,
+                    block,
+                });
+            }
+            Apply::new(queue, None, Operation::Control(ControlOp::StoreLogs(new))).with_blob(blob)
+        };
+        let results = self.apply_to_receipts(&changed, vec![Ok(()); logs.len()], command);
+        let results = results.await.ok()?.into_iter().zip(logs);
+        let overtaken =
+            results.filter(|(it, _)| matches!(it, Err(SettleError::Rejected(ReceiptError::Superseded))));
+        Some(overtaken.map(|(_, log)| log).collect())
+    }
+
+    /// The place of the job's frame, and what replaces it. `None` if nothing is new, or on any failure.
+    async fn next_frame(&self, queue: &Queue, new: &DeliveryLog) -> Option<(Offset, Vec<u8>)> {
+        let position = new.receipt.position;
+        let read = ReadLog(queue.queue_id(), position);
+        let (replaces, attempt, mut frame) = self.router.at_slot(position.lane.slot(), read).await.ok()??;
+        let encrypts = queue.is_encrypted() || is_sealed_body(&frame);
+        self.keyring.open_body(&mut frame).ok()?;
+        let (arguments, mut log) = log::decode(&frame)?;
+        let part = Part {
+            nonce: new.receipt.nonce,
+            attempt,
+            dropped: new.dropped,
+            lines: new.lines.clone(),
+        };
+        let frame = log.update(part).then(|| log::encode(&arguments, &log))?;
+        let sealed = self.keyring.seal_body(&queue.name, &frame, encrypts).ok()?;
+        Some((replaces, sealed.unwrap_or(frame)))
+    }
+}
+
+/// Reads the place of a job's frame, its attempt and the frame. The answer may be stale, since the write
+/// checks the place.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadLog(QueueId, Position);
+
+impl AtLeader for ReadLog {
+    const WRITES: bool = false;
+    type Answer = Option<(Offset, u32, Bytes)>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        let job =
+            leader.query(move |tables, now| tables.job_view(tables.job_id_at(self.0, self.1)?, now.wall));
+        let jobs = Vec::from_iter(job.await?);
+        let found = leader.with_values(jobs, u64::MAX, true).await?.pop();
+        Ok(found.and_then(|status| {
+            let details = status.job.record.details?;
+            Some((
+                details.arguments,
+                details.attempts.last()?.number,
+                status.arguments?,
+            ))
+        }))
+    }
+}
