@@ -114,7 +114,11 @@ impl Operation {
                 Kind::Number => "integer",
                 Kind::Boolean => "boolean",
             };
-            json!({ "name": name, "in": "query", "description": about, "schema": { "type": kind } })
+            let required = about.strip_prefix("Required. ");
+            json!({
+                "name": name, "in": "query", "required": required.is_some(),
+                "description": required.unwrap_or(about), "schema": { "type": kind },
+            })
         }));
         if is_v1 {
             let about =
@@ -247,6 +251,8 @@ mod tests {
         let headers = [1, 2].map(|at| &send["parameters"][at]["name"]);
         assert_eq!(headers, ["Laneway-Project", "Idempotency-Key"]);
         assert!(send["responses"]["default"].to_string().contains("ErrorResponse"));
+        let purge = &document["paths"]["/api/v1/dlq"]["delete"]["parameters"];
+        assert_eq!([0, 1].map(|at| &purge[at]["required"]), [true, false], "{purge}");
         let push = &document["components"]["schemas"]["PushItem"];
         assert_eq!(push["required"], json!(["queue", "payload"]), "{push}");
         let configure = &document["components"]["schemas"]["ConfigureRequest"];

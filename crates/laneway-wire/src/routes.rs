@@ -81,7 +81,8 @@ pub(crate) enum Success {
     Empty,
 }
 
-/// Name, type and description of a query parameter.
+/// Name, type and description of a query parameter. A description that begins with "Required. " makes it
+/// `required` in the OpenAPI document.
 type Parameter = (&'static str, Kind, &'static str);
 
 #[derive(Clone, Copy, Debug)]

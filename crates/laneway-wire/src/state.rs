@@ -35,6 +35,7 @@ fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "{T}List")]
 pub struct Operations<T> {
+    /// Up to 256, or 64 for locks.
     #[serde(
         deserialize_with = "crate::input::list",
         bound(deserialize = "T: Deserialize<'de>")
@@ -54,6 +55,7 @@ pub struct Results<T> {
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "{T}Page")]
 pub struct Page<T> {
+    /// The rows of this page.
     pub rows: Vec<T>,
     /// Whether more rows exist.
     pub truncated: bool,
@@ -64,6 +66,7 @@ pub struct Page<T> {
 /// A KV namespace, or a queue that has timers.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StateScope {
+    /// The name of the namespace or queue.
     pub name: String,
     /// Its keys or timers.
     pub count: u64,
@@ -73,13 +76,17 @@ pub struct StateScope {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StateTotals {
+    /// KV keys in all namespaces.
     pub keys: u64,
+    /// Permits of locks and semaphores.
     pub permits: u64,
+    /// Timers that have not fired yet.
     pub timers: u64,
     /// Timers whose last attempt to fire failed.
     pub failing_timers: u64,
     /// For how long the most overdue timer has been waiting for its attempt.
     pub timer_lag_ms: u64,
+    /// State rows of all stream queries.
     pub stream_rows: u64,
     /// An estimate of the memory of one replica of everything, without values.
     pub memory_bytes: u64,

@@ -64,7 +64,7 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
             .body::<PromoteRequest>().json::<PromoteResponse>();
     get "/admin/v1/journal" => admin::journal::journal, Cluster, "status",
         doc("Get a replica's applied entries as JSON lines")
-            .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();
+            .query(&[("partition", Number, "Required. Its number, from 0."), ("from", Number, "First index.")]).text();
     get "/api/v1/cluster/archive" => admin::archive::status, Monitor, "cluster",
         doc("Get the state of the archive, for monitoring").json::<ArchiveStatus>();
     get "/api/v1/cluster/growth" => admin::growth::status, Monitor, "cluster",

@@ -131,8 +131,8 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
         doc("List dead letters, newest first")
             .query(DEAD_LETTERS).json::<DeadLetterList<'_>>();
     delete "/api/v1/dlq" => queen::redrive::purge, Purge, "dead_letters",
-        doc("Delete the dead letters of a queue (required), optionally of one group")
-            .query(&[QUEUE, GROUP]).json::<PurgeDeadLettersResponse<'_>>();
+        doc("Delete the dead letters of a queue, optionally of one group")
+            .query(&[("queue", Text, "Required. Queue name."), GROUP]).json::<PurgeDeadLettersResponse<'_>>();
     post "/api/v1/dlq/{row}/replay" => queen::redrive::replay, RedrivesStart, "replay",
         doc("Replay a dead letter").body::<ReplayOptions<'_>>().json::<ReplayResponse<'_>>();
     get "/api/v1/resources/overview" => queen::resources::overview, QueuesList, "queues",

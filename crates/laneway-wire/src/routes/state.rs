@@ -46,7 +46,7 @@ macro_rules! state_routes { ($expand:ident) => { $expand! {
         doc("List the lanes on which a query has state").body::<StreamLanesRequest<'_>>().json::<StreamLanes>();
     get "/streams/v1/state/partitions" => queen::state::streams::lanes, StateRead, "streams",
         doc("List the lanes on which a query has state, for display")
-            .query(&[("query_id", Text, "The query."), ("after", Text, "The next of the previous page."), LIMIT]).json::<StreamLanes>();
+            .query(&[("query_id", Text, "Required. The query's id."), ("after", Text, "The next of the previous page."), LIMIT]).json::<StreamLanes>();
     post "/streams/v1/cycle" => queen::state::cycle::cycle, StateWrite, "streams",
         doc("Change state, push and acknowledge atomically").body::<StreamCycle<'_>>().json::<StreamCycleResult>();
     post "/streams/v1/claim" => queen::state::streams::claim, StateWrite, "streams",

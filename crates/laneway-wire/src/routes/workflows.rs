@@ -47,7 +47,7 @@ const JOB_LISTING: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNT
 const JOB_COUNT: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, CURSOR];
 const JOB_ACTION: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, DRY_RUN, CURSOR];
 const UNIQUE_KEY: &[Parameter] = &[
-    ("uniqueKey", Text, "The key. Required."),
+    ("uniqueKey", Text, "Required. The key."),
     ("groupId", Text, "The group that the job was sent with, if any."),
 ];
 const DELETION: &[Parameter] = &[

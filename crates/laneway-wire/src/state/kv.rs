@@ -70,6 +70,7 @@ pub struct KvOperation {
 pub struct KvResult {
     /// The operation's position in the request.
     pub index: usize,
+    /// The kind of operation.
     pub op: String,
     /// False if the operation's condition failed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,8 +78,10 @@ pub struct KvResult {
     /// Why it was not applied: `exists`, `absent`, `version`, `limit` or `type`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Whether `get` found the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found: Option<bool>,
+    /// The key of an operation on one key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The value that was written, removed or found.
@@ -90,6 +93,7 @@ pub struct KvResult {
     /// Null for a key that is kept forever.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Option<String>>,
+    /// When the key was last written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updated_at: Option<String>,
     /// The keys that `getMany` or `getPrefix` found.
@@ -98,6 +102,7 @@ pub struct KvResult {
     /// The keys that `getMany` did not find.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<String>>,
+    /// Whether rows were left out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub truncated: Option<bool>,
     /// The `after` of the next page.
@@ -108,6 +113,7 @@ pub struct KvResult {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KvRow {
+    /// The key, without its namespace.
     pub key: String,
     /// Absent with `keysOnly`.
     #[serde(
@@ -116,8 +122,11 @@ pub struct KvRow {
         skip_serializing_if = "Option::is_none"
     )]
     pub value: Option<Json>,
+    /// Changes with every write. Pass it as `expect`.
     pub version: u64,
+    /// Null for a key that is kept forever.
     pub expires_at: Option<String>,
+    /// When the key was last written.
     pub updated_at: String,
 }
 
@@ -153,6 +162,7 @@ pub struct KvWait {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KvVersion {
+    /// The key to watch.
     pub key: String,
     /// The version that the caller has. The default, 0, waits for the key to exist.
     #[serde(default)]
@@ -163,6 +173,7 @@ pub struct KvVersion {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct KvChanges {
+    /// The keys that were created or written.
     pub rows: Vec<KvRow>,
     /// The keys that were deleted or have expired.
     pub missing: Vec<String>,

@@ -126,7 +126,10 @@ def describe(route: Route, schemas: Schemas, inline: set[str], shown: dict[str, 
     yield words(prose(route.operation["summary"]), prose(route.operation.get("description", "")), partial)
     for place, title in ("query", "Query parameter"), ("header", "Header"):
         own = [each for each in parameters if each["in"] == place and each["name"] not in COMMON_HEADERS]
-        rows = [(f"`{it['name']}`", schemas.type(it["schema"]), prose(it["description"])) for it in own]
+        rows = []
+        for it in own:
+            kind = schemas.type(it["schema"]) + (" (required)" if it.get("required") else "")
+            rows.append((f"`{it['name']}`", kind, prose(it["description"])))
         text = table([title, "Type", "Meaning"], rows)
         first = shown.setdefault(text, route.name)
         if first != route.name and len(rows) > REPEATED_ROWS_MAX:
