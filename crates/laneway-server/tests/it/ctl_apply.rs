@@ -60,9 +60,9 @@ fn second_run_and_export_change_nothing() {
 }
 
 #[test]
-fn export_and_prune_leave_out_lane_queues_named_with_dots() {
+fn export_and_prune_leave_out_lane_queues_that_a_file_cannot_name() {
     let ctl = Ctl::start();
-    for queue in [".", "..", "orders"] {
+    for queue in ["", ".", "..", "orders"] {
         ctl.ok(&format!("push {queue} 1"));
     }
     let output = ctl.command("export --json").output().unwrap();

@@ -138,9 +138,9 @@ fn unless_deleted<T>(read: Result<T, ClientError>) -> Result<Option<T>, ClientEr
     }
 }
 
-/// A push can create a lane queue or group called `.` or `..`, which neither a URL nor a file can name.
+/// A push can create a lane queue or group whose name is empty, `.` or `..`, which a file cannot have.
 fn fits_a_path(name: &str) -> bool {
-    let fits = !matches!(name, "." | "..");
+    let fits = !matches!(name, "" | "." | "..");
     if !fits {
         note(&format!(
             "the lane queue or group {name:?} is left out, because a file cannot name it"
