@@ -1,5 +1,7 @@
 //! The command line. Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 no messages.
 
+mod hints;
+
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -12,6 +14,7 @@ use anyhow::Result;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use laneway_node::PeerNetOptions;
 
+pub use self::hints::add_hint;
 use crate::archive::{self, ArchiveCommand};
 use crate::config::overrides::Overrides;
 use crate::config::tyo::TyoSetup;
@@ -26,9 +29,13 @@ use crate::restore::{self, RecoverArgs, RestoreArgs};
 use crate::run::{self, absolute};
 use crate::standby::{self, StandbyMode};
 
-/// A replicated message broker with ordered lanes, leases, retries and dead letters.
+/// A replicated message broker for background jobs, workflows and ordered events.
 #[derive(Debug, Parser)]
 #[command(name = "laneway", version)]
+#[command(after_help = "Examples:
+  laneway dev                      start a broker on this machine
+  python -m laneway work MODULE    run a module's jobs; Node.js has laneway-worker
+  laneway ctl job list             see what became of them")]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -70,7 +77,7 @@ enum Command {
     Archive(ArchiveCommand),
     /// Make the stopped survivor of a lost quorum a new cluster. This can lose data.
     Recover(RecoverArgs),
-    /// Inspect and manage a running cluster.
+    /// Inspect and manage a running cluster: its status, jobs, queues and dead letters.
     Ctl(Box<CtlArgs>),
     /// Send messages that an application writes to a PostgreSQL table in its own transactions.
     Outbox(OutboxArgs),
@@ -125,6 +132,9 @@ struct DevArgs {
     /// Decides which requests get a fault [default: a random one, which is printed].
     #[arg(long, value_name = "N")]
     seed: Option<u32>,
+    /// Show the whole log on a terminal too, and not only its warnings.
+    #[arg(long, short = 'v')]
+    verbose: bool,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -171,6 +181,8 @@ pub fn run(cli: Cli) -> Result<()> {
                 demo: args.demo,
                 faults: args.faults.clone(),
                 seed: args.seed,
+                brief: (!args.verbose && dev::is_read_by_person(args.log.log_format))
+                    .then(|| absolute(&args.data)),
             };
             dev(args, &startup)?;
             startup.apply.map_or(Ok(()), |apply| apply.outcome())
@@ -267,6 +279,9 @@ fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
     dev::refuse_data_of_several(&data)?;
     let controller = startup.controller(vec![data.clone()])?;
     logging::install(log_format)?;
+    if startup.brief.is_some() {
+        logging::set_level(dev::BRIEF_FILTER)?;
+    }
     let mut setup = Setup::dev(data, partitions.unwrap_or(0), listen);
     setup.dev = Some(Arc::new(controller.connect(1)?));
     setup.http.not_ready_while = startup.not_ready_while();

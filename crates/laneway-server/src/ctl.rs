@@ -118,7 +118,7 @@ enum CtlCommand {
     /// Manage schedules, which send a message at set times.
     #[command(subcommand, alias = "schedule")]
     Schedules(schedules::ScheduleCommand),
-    /// List, show, wait for or cancel a job, or delete finished ones.
+    /// List, show, wait for, cancel or replay jobs, or delete finished ones.
     #[command(subcommand, alias = "jobs")]
     Job(jobs::JobCommand),
     /// List, show, wait for, cancel or delete workflows.

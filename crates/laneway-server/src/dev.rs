@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::tyo::TyoSetup;
-use crate::logging::{LogFormat, output};
+use crate::logging::{FILTER_VARIABLE, LogFormat, output};
 pub use crate::released::dev::run;
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 pub(crate) use apply::Apply;
@@ -35,7 +35,7 @@ use controller::{Controller, FREEZE};
 use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
 use plan::{Plan, PlannedNode};
-pub(crate) use terminal::stop_with_terminal;
+pub(crate) use terminal::{BRIEF_FILTER, is_read_by_person, stop_with_terminal};
 
 mod apply;
 mod clock;
@@ -81,6 +81,8 @@ pub(crate) struct Startup {
     pub(crate) demo: bool,
     pub(crate) faults: Option<String>,
     pub(crate) seed: Option<u32>,
+    /// The data directory, if a summary takes the place of the whole log.
+    pub(crate) brief: Option<PathBuf>,
 }
 
 impl Startup {
@@ -165,7 +167,10 @@ pub(crate) fn welcome(mut nodes: Vec<SocketAddr>, startup: &Startup) {
         });
     }
     if let Some(first) = nodes.first() {
-        say(format_args!("console: http://{first}/console/"));
+        match &startup.brief {
+            Some(data) => say(terminal::summary(*first, data, startup.demo)),
+            None => say(format_args!("console: http://{first}/console/")),
+        }
         if let Some(apply) = &startup.apply {
             tokio::spawn(Arc::clone(apply).run(*first));
         }
@@ -196,6 +201,7 @@ async fn supervise(
             workers,
             node,
             log_format,
+            is_brief: startup.brief.is_some(),
             not_ready_while: startup.not_ready_while(),
             phases: phases.clone(),
             hangups: watch_hangups()?,
@@ -244,6 +250,7 @@ struct Keeper {
     workers: usize,
     node: PlannedNode,
     log_format: LogFormat,
+    is_brief: bool,
     not_ready_while: Option<PathBuf>,
     phases: watch::Receiver<Phase>,
     /// The parent's SIGHUPs, which are forwarded to the node.
@@ -304,6 +311,9 @@ impl Keeper {
         // They would override the generated files.
         for variable in crate::config::overrides::variables() {
             command.env_remove(variable);
+        }
+        if self.is_brief {
+            command.env(FILTER_VARIABLE, BRIEF_FILTER);
         }
         let started = command.spawn();
         let mut child =

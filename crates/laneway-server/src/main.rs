@@ -22,7 +22,8 @@ fn main() -> ExitCode {
     disable_huge_pages();
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => {
+        Err(mut error) => {
+            laneway_server::cli::add_hint(&mut error);
             report(ctl::usage_error_line(&error).unwrap_or_else(|| error.exit()));
             return ExitCode::from(2);
         }

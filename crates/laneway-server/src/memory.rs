@@ -52,6 +52,16 @@ pub(crate) fn fit_defaults(setup: &mut Setup) {
     let configured = settings.process_limit.map(|limit| limit.bytes);
     let is_configured = configured.is_some();
     settings.process_limit = available_bytes(configured).map(|bytes| ProcessLimit { bytes, is_configured });
+    // A machine reports somewhat less than its nominal size.
+    if let Some((process_bytes_max, limit)) = configured.zip(settings.process_limit)
+        && process_bytes_max - limit.bytes > limit.bytes / 4
+    {
+        tracing::warn!(
+            process_bytes_max,
+            available = limit.bytes,
+            "process_bytes_max exceeds the memory that this process may use, so the node plans with all of that: lower it"
+        );
+    }
     if settings.memory_bytes_max == NodeSettings::default().memory_bytes_max {
         let Some(limit) = settings.process_limit else {
             return;

@@ -50,7 +50,7 @@ pub(super) enum DlqCommand {
         /// Queue name.
         #[arg(long)]
         queue: String,
-        /// Only this lane.
+        /// Only this lane, FIFO group or tenant.
         #[arg(long)]
         lane: Option<String>,
         #[command(flatten)]
@@ -106,7 +106,7 @@ pub(super) struct RetryArgs {
     /// Destination queue. With --all: the queue whose dead letters are replayed.
     #[arg(long)]
     queue: Option<String>,
-    /// Destination lane. With --all: only this lane.
+    /// Destination lane. With --all: only this lane, FIFO group or tenant.
     #[arg(long)]
     lane: Option<String>,
     /// Replacement payload: JSON, or any text in a message queue.
@@ -242,6 +242,12 @@ impl Which {
 
 impl RetryArgs {
     async fn replay_one(&self, client: &Client, json: bool) -> Result<String> {
+        ensure!(
+            self.which.id.is_some() || self.which.lane_id.is_some(),
+            Exit::Usage(
+                "give LANE_ID and TRANSACTION, or --id with an id that `dlq list` or the console shows, or --all with --queue for all that match"
+            )
+        );
         let only_failed_group = self.checked_only_failed_group(client).await?;
         let letter = match (&self.which.id, self.which.from.as_deref()) {
             (None, _) => {

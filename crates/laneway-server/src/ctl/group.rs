@@ -11,7 +11,7 @@ use laneway_client::wire::group_rates::GroupRate;
 use laneway_client::wire::queues::Rate;
 use laneway_client::wire::{GroupDetail, GroupRow, SeekRequest, input};
 
-use super::queues::{Limit, rate_or_off, rate_text, reject_message_queue};
+use super::queues::{Limit, note_dropped_burst, rate_or_off, rate_text, reject_message_queue};
 use super::shown;
 use super::table::Table;
 
@@ -220,7 +220,13 @@ async fn rates(
         table.to_string()
     };
     let one = match (group.zip(queue), new) {
-        (Some((group, queue)), Some(rate)) => client.set_group_rate(group, queue, rate).await?,
+        (Some((group, queue)), Some(rate)) => {
+            // The key may lack the permission to read it.
+            let old = client.group_rate(group, queue).await.ok();
+            let one = client.set_group_rate(group, queue, rate).await?;
+            note_dropped_burst(old.and_then(|old| old.rate), rate);
+            one
+        }
         (Some((group, queue)), None) => client.group_rate(group, queue).await?,
         (None, _) => {
             let mut rates = client.group_rates().await?.rates;

@@ -20,7 +20,7 @@ use laneway_client::wire::controls::PurgeLanesRequest;
 use laneway_client::wire::queues::QueueType;
 
 use self::groups::GroupCommand;
-pub(super) use self::limits::{Limit, rate_or_off, rate_text};
+pub(super) use self::limits::{Limit, note_dropped_burst, rate_or_off, rate_text};
 use self::lookup::{AnyQueue, Kind, reject_lane_queue};
 pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue, require_lanes};
 use self::messages::MessageCommand;
@@ -265,9 +265,9 @@ async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bo
         return lanes::configure(client, &which.name, settings, json).await;
     };
     let queue = client.message_queue(&queue.id);
-    let updated = queue
-        .configure(&settings.spec(Some(&queue.describe().await?))?)
-        .await?;
+    let old = queue.describe().await?;
+    let updated = queue.configure(&settings.spec(Some(&old))?).await?;
+    limits::note_dropped_bursts(old.limits.unwrap_or_default(), updated.limits.unwrap_or_default());
     settings::show(client, &updated, json).await
 }
 

@@ -37,6 +37,7 @@ mod encryption;
 mod failpoints;
 mod flood;
 mod full_node;
+mod hints;
 mod http;
 mod in_process;
 mod incidents;

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, anyhow};
 use clap::Args;
-use laneway_client::Client;
 use laneway_client::wire::Int;
 use laneway_client::wire::controls::TaskAction;
 use laneway_client::wire::dead_letters::{BulkRequest, BulkTask, BulkTasks};
 use laneway_client::wire::queues::RedriveStatus;
+use laneway_client::{Client, ClientError};
 
 use crate::ctl::group::time;
 use crate::ctl::retry::{POLL_INTERVAL, retrying};
@@ -14,13 +14,17 @@ use crate::ctl::table::{Table, masked};
 use crate::ctl::terminal::{confirm, note, progress};
 use crate::ctl::{fail_after_printing, shown};
 
+/// `dlq list` heads a message queue's tenants GROUP, but --group has always meant the origin.
+const GROUP_HINT: &str =
+    "in a message queue, --group takes the SOURCE of `dlq list`; for its GROUP, use --lane";
+
 #[derive(Debug, Args)]
 #[group(id = "bulk")]
 pub(crate) struct BulkArgs {
     /// Needed only if queues of several kinds have this name.
     #[arg(long, ignore_case = true, value_parser = ["lane", "message", "realm"])]
     kind: Option<String>,
-    /// Only failures of this consumer group, source queue or tyo-mq consumer.
+    /// Only failures of this consumer group, source queue or tyo-mq consumer. A tenant needs --lane.
     #[arg(long, visible_alias = "origin")]
     group: Option<String>,
     /// Only if the error contains this text, in any letter case.
@@ -73,7 +77,15 @@ impl BulkArgs {
         request.dry_run = Some(self.dry_run || !yes);
         request.only_failed_group = Some(target.only_failed_group);
         let kind = self.kind.as_deref();
-        let mut bulk = client.start_bulk_task(queue, kind, action, &request).await?;
+        let mut bulk = match client.start_bulk_task(queue, kind, action, &request).await {
+            Err(ClientError::Refused(refusal)) if refusal.message.starts_with("origin names another") => {
+                return Err(ClientError::Refused(refusal)).context(GROUP_HINT);
+            }
+            started => started?,
+        };
+        if self.group.is_some() && bulk.kind == "message" && bulk.task.total == 0 {
+            note(GROUP_HINT);
+        }
         let (total, newest) = (bulk.task.total, bulk.task.newest_failed_at.clone());
         if !self.dry_run && !yes && total > 0 {
             confirm(&format!(

@@ -210,6 +210,11 @@ impl ListArgs {
         {
             bail!("there is no queue {queue:?}: see laneway ctl queue list");
         }
+        if rows == 0 && !json && self.queue.is_none() && self.group.is_some() {
+            note(
+                "--group lists only lane queues; for a tenant, use laneway ctl job list --state failed --group",
+            );
+        }
         Ok(text)
     }
 

@@ -5,7 +5,7 @@ use clap::{Args, Subcommand, value_parser};
 use laneway_client::Client;
 use laneway_client::wire::queues::{GroupSettings, KeyLimits, QueueGroupPage, Rate, WaitingFor};
 
-use super::limits::{Limit, count_or_off, rate_or_off, rate_text};
+use super::limits::{Limit, count_or_off, note_dropped_burst, rate_or_off, rate_text};
 use crate::ctl::table::Table;
 use crate::ctl::terminal::Exit;
 use crate::ctl::{duration, shown};
@@ -123,7 +123,11 @@ impl GroupCommand {
                 let mut limit = KeyLimits::default();
                 limit.rate = rate.flatten();
                 limit.max_in_flight = max_in_flight.flatten();
-                queue.limit_group(group, limit).await?
+                // The key may lack the permission to read it.
+                let old = queue.describe_group(group).await.ok();
+                let settings = queue.limit_group(group, limit).await?;
+                note_dropped_burst(old.and_then(|old| old.settings.limit?.rate), limit.rate);
+                settings
             }
             Self::Purge(_) => {
                 let response = queue.purge_group(group).await?;

@@ -4,6 +4,7 @@ use clap::Args;
 use laneway_client::wire::Given;
 use laneway_client::wire::queues::{KeyLimits, QueueLimits, Rate};
 
+use crate::ctl::terminal::note;
 use crate::flags;
 
 /// A limit, or `None` for `off`. The alias keeps clap from reading the inner `Option` as an optional value.
@@ -49,6 +50,25 @@ impl Limits {
         limits.per_key = (per_key != KeyLimits::default()).then_some(per_key);
         Given::Value(limits)
     }
+}
+
+/// A new rate replaces the whole of the old one, so a burst that it does not repeat is gone.
+pub(crate) fn note_dropped_burst(old: Option<Rate>, new: Option<Rate>) {
+    if let Some(burst) = old.and_then(|old| old.burst)
+        && let Some(new) = new.filter(|new| new.burst.is_none() && new.count > burst)
+    {
+        let kept = rate_text(new.with_burst(Some(burst)));
+        note(&format!(
+            "the rate had burst={burst}, and now lets {} start at once; {kept} keeps the old burst",
+            new.count
+        ));
+    }
+}
+
+pub(super) fn note_dropped_bursts(old: QueueLimits, new: QueueLimits) {
+    let key_rate = |limits: QueueLimits| limits.per_key?.rate;
+    note_dropped_burst(old.rate, new.rate);
+    note_dropped_burst(key_rate(old), key_rate(new));
 }
 
 pub(crate) fn rate_or_off(text: &str) -> Result<Limit<Rate>, String> {
