@@ -9,6 +9,7 @@ mod confirm;
 mod details;
 mod identity;
 mod job;
+mod log;
 mod lost_receives;
 mod message;
 mod named;

@@ -22,6 +22,9 @@ const RESULT_BYTES_MAX: usize = 1 << 20;
 const PROGRESS_BYTES_MAX: usize = 4 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The lines of a quicker job need no request of their own.
+const LOG_DELAY: Duration = Duration::from_millis(100);
+
 /// A page of added jobs ends with the job that reaches this size, well below the broker's 16 MiB.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
@@ -89,6 +92,25 @@ impl Job {
             lease.reports.has_progress.notify_one();
         }
         Ok(())
+    }
+
+    /// Adds a line of up to 4 KiB to the job's log, which keeps its last 16 KiB. It does not wait.
+    ///
+    /// The lines are sent at most once a second, and with the attempt's outcome.
+    pub fn log(&self, text: impl AsRef<str>) {
+        let (text, lease) = (text.as_ref(), &self.0.lease);
+        if let Some(recording) = &lease.recording {
+            recording.log(text);
+        } else if lease.hints.keeps_logs && self.record().is_some() {
+            lease
+                .reports
+                .values()
+                .logs
+                .entry(self.0.index)
+                .or_default()
+                .add(text);
+            lease.reports.has_progress.notify_one();
+        }
     }
 
     /// The latest progress, which at first is that of an earlier attempt.
@@ -172,9 +194,15 @@ impl Job {
         loop {
             self.0.lease.reports.has_progress.notified().await;
             let lease = Arc::clone(&self.0.lease);
-            let request = async move { lease.send_progress().await }.boxed().shared();
-            self.0.lease.reports.values().progress_request = Some(request.clone());
-            request.await;
+            if lease.reports.unsent_progress().is_none() && lease.reports.has_new_lines(self.0.index) {
+                // This request ends with the handler, because no outcome must wait for it.
+                sleep(LOG_DELAY).await;
+                Box::pin(lease.send_report(Some(self.0.index))).await;
+            } else {
+                let request = async move { lease.send_progress().await }.boxed().shared();
+                self.0.lease.reports.values().progress_request = Some(request.clone());
+                request.await;
+            }
             sleep(PROGRESS_INTERVAL).await;
         }
     }

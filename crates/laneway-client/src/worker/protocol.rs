@@ -9,16 +9,17 @@ use std::time::Duration;
 
 use laneway_wire::limits::LANES_PER_POP_MAX;
 use laneway_wire::queues::{
-    Deliveries, Delivery, JobAck, JobReceiveRequest, ProgressChange, ProgressRequest, SettleResponse,
+    Deliveries, Delivery, DeliveryLog, JobAck, JobReceiveRequest, ProgressChange, SettleResponse,
     SettleResult, WorkerHints,
 };
 use laneway_wire::{AckBatchRequest, AckItem, AckResult, AckStatus, Text};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::details::Details;
+use super::log::{Entry, Log, line_bytes, may_refuse_logs};
 use super::message::{Content, Lease};
 use super::retries::RETRY_REASON;
 use super::split::in_parts;
@@ -29,7 +30,7 @@ use crate::{Client, LanewayError, Pop};
 
 const REASON_BYTES_MAX: usize = 4_096;
 
-/// The results in one request. A proxy may reset a larger upload instead of responding with a 413.
+/// The results and logs in one request. A proxy may reset a larger upload instead of responding with a 413.
 pub(super) const RESULTS_BYTES_MAX: usize = 512 << 10;
 
 /// The backoff of a job whose result or sleep was refused, if it cannot be dead-lettered.
@@ -154,10 +155,11 @@ impl Worker {
 
     /// Fails a job whose result alone is too large for a proxy or an earlier broker.
     async fn ack_with_results(&self, client: &Client, acks: &[JobAck]) -> Result<Vec<Verdict>, LanewayError> {
-        let largest = acks
-            .iter()
-            .filter_map(|ack| Some(ack.result.as_ref()?.get().len()))
-            .max();
+        let bytes = |ack: &JobAck| {
+            let lines = ack.log.iter().flat_map(|log| &log.lines);
+            ack.result.as_ref().map_or(1, |result| result.get().len()) + lines.map(line_bytes).sum::<usize>()
+        };
+        let largest = acks.iter().map(bytes).max();
         let mut verdicts = Vec::new();
         for part in acks.chunks((RESULTS_BYTES_MAX / largest.unwrap_or(1)).max(1)) {
             verdicts.extend(self.settle(client, "ack", part).await?);
@@ -168,20 +170,25 @@ impl Worker {
                 Err(error) if error.code() == "payload_too_large" => error.to_string(),
                 _ => continue,
             };
-            self.fail_refused(client, &ack.receipt, format!("payload_too_large: {error}"))
-                .await?;
+            self.fail_refused(
+                client,
+                item_of(&ack.receipt, ack.log.clone()),
+                format!("payload_too_large: {error}"),
+            )
+            .await?;
         }
         Ok(verdicts)
     }
 
-    async fn sleep(&self, client: &Client, receipt: &str, delay: Duration) -> Verdict {
-        let item = json!({"receipt": receipt, "delay": whole_seconds(delay)});
-        let verdicts = self.settle_whole(client, "sleep", &[item]).await;
+    async fn sleep(&self, client: &Client, item: Value, delay: Duration) -> Verdict {
+        let mut sleep = item.clone();
+        sleep["delay"] = whole_seconds(delay).into();
+        let verdicts = self.settle_whole(client, "sleep", &[sleep]).await;
         match verdicts.and_then(|verdicts| verdicts.into_iter().collect::<Verdict>()) {
             Err(error) if error.code() == "receipt_expired" => Ok(()),
             Err(error) if !error.is_transient() => {
                 tracing::warn!(queue = %self.queue.name, %error, "sleep was rejected");
-                self.fail_refused(client, receipt, format!("cannot sleep: {error}"))
+                self.fail_refused(client, item, format!("cannot sleep: {error}"))
                     .await
             }
             result => result,
@@ -189,8 +196,8 @@ impl Worker {
     }
 
     /// Another attempt would only be refused again.
-    async fn fail_refused(&self, client: &Client, receipt: &str, error: String) -> Verdict {
-        let mut item = json!({"receipt": receipt, "error": error});
+    async fn fail_refused(&self, client: &Client, mut item: Value, error: String) -> Verdict {
+        item["error"] = error.into();
         let verb = if self.can_dead_letter {
             "dead-letter"
         } else {
@@ -239,20 +246,18 @@ impl Worker {
             return all_decided(ack_lanes(&client, &request).await?);
         }
         if rest < lease.receipts.len() {
-            let release = |receipt| match delay.filter(|_| failure.is_none()) {
-                Some(delay) => json!({"receipt": receipt, "delay": whole_seconds(delay)}),
-                None => json!(receipt),
-            };
-            let items: Vec<_> = lease.receipts[rest..].iter().map(release).collect();
+            let release = |index| lease.release_item(index, delay.filter(|_| failure.is_none()));
+            let items: Vec<_> = (rest..lease.receipts.len()).map(release).collect();
             all_decided(self.settle(&client, "release", &items).await?)?;
         }
         let Some((failure, details)) = failure else {
             return Ok(());
         };
+        let mut item = item_of(&lease.receipts[index], lease.reports.log(index));
         if let Failure::Sleep(delay) = failure {
-            return Box::pin(self.sleep(&client, &lease.receipts[index], *delay)).await;
+            return Box::pin(self.sleep(&client, item, *delay)).await;
         }
-        let mut item = json!({"receipt": lease.receipts[index], "error": reason(failure)});
+        item["error"] = reason(failure).into();
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).min(SECONDS_MAX).into();
         }
@@ -268,7 +273,7 @@ impl Worker {
         &self,
         client: &Client,
         verb: &str,
-        item: serde_json::Value,
+        item: Value,
         details: Option<&Details>,
     ) -> Result<Vec<Verdict>, LanewayError> {
         if let Some(details) = details {
@@ -345,7 +350,7 @@ impl Worker {
     }
 
     /// Returns a verdict for each item. It splits a request that is too large.
-    pub(super) async fn settle<T: Serialize + Sync>(
+    pub(super) async fn settle<T: Entry>(
         &self,
         client: &Client,
         verb: &str,
@@ -354,7 +359,25 @@ impl Worker {
         in_parts(items, |part| self.settle_whole(client, verb, part)).await
     }
 
-    async fn settle_whole<T: Serialize + Sync>(
+    /// Repeats a refused request without its logs, which must not hold up an outcome.
+    async fn settle_whole<T: Entry>(
+        &self,
+        client: &Client,
+        verb: &str,
+        items: &[T],
+    ) -> Result<Vec<Verdict>, LanewayError> {
+        let result = self.post_items(client, verb, items).await;
+        if result.as_ref().is_err_and(may_refuse_logs) {
+            let mut plain = items.to_vec();
+            let logs: usize = plain.iter_mut().map(|item| usize::from(item.remove_log())).sum();
+            if logs > 0 {
+                return self.post_items(client, verb, &plain).await;
+            }
+        }
+        result
+    }
+
+    async fn post_items<T: Entry>(
         &self,
         client: &Client,
         verb: &str,
@@ -420,6 +443,18 @@ impl Worker {
 }
 
 impl Lease {
+    fn release_item(&self, index: usize, delay: Option<Duration>) -> Value {
+        let log = self.reports.log(index);
+        if log.is_none() && delay.is_none() {
+            return json!(self.receipts[index]);
+        }
+        let mut item = item_of(&self.receipts[index], log);
+        if let Some(delay) = delay {
+            item["delay"] = whole_seconds(delay).into();
+        }
+        item
+    }
+
     /// Waits for the previous request first, so that it cannot arrive after this one.
     pub(super) async fn send_last_progress(&self) {
         let earlier = self.reports.values().progress_request.take();
@@ -429,28 +464,39 @@ impl Lease {
         self.send_progress().await;
     }
 
-    /// Sends the running job's latest progress, unless the broker has it. Only this function retries by
-    /// itself.
+    /// Sends the running job's latest progress, unless the broker has it.
     pub(super) async fn send_progress(&self) {
-        if self.reports.unsent_progress().is_none() {
-            return;
+        if self.reports.unsent_progress().is_some() {
+            self.send_report(None).await;
         }
+    }
+
+    /// Sends the log of the message at `only_log`, or else the unsent progress with its job's log. Only this
+    /// function retries by itself.
+    pub(super) async fn send_report(&self, only_log: Option<usize>) {
         let worker = &self.worker;
         let attempt = |client: Client| async move {
-            let unsent = self.reports.unsent_progress();
-            let Some((index, value)) = unsent.filter(|(index, _)| *index >= self.committed.load(SeqCst))
+            let (index, value) = self
+                .reports
+                .unsent_progress()
+                .filter(|_| only_log.is_none())
+                .unzip();
+            let Some(index) = index
+                .or(only_log)
+                .filter(|index| *index >= self.committed.load(SeqCst))
             else {
                 return Ok(());
             };
             let mut change = ProgressChange::default();
             (change.receipt, change.visibility_timeout) =
                 (self.receipts[index].clone(), worker.lease_seconds);
-            change.progress = Some((*value).to_owned());
-            let mut request = ProgressRequest::default();
-            request.receipts.push(change);
-            let response: SettleResponse = client.post(&worker.queue.path("visibility"), &request).await?;
-            response.results.into_iter().try_for_each(verdict)?;
-            self.reports.mark_sent(&value);
+            change.progress = value.as_deref().map(RawValue::to_owned);
+            change.log = self.reports.log(index);
+            let verdicts = worker.settle_whole(&client, "visibility", &[change]).await?;
+            verdicts.into_iter().collect::<Verdict>()?;
+            if let Some(value) = value {
+                self.reports.mark_sent(&value);
+            }
             Ok::<_, LanewayError>(())
         };
         match worker.queue.cluster.retry(None, None, attempt).await {
@@ -467,14 +513,21 @@ impl Lease {
 }
 
 impl Ack {
+    /// A log counts as a result, because only the same requests can carry it.
     pub(super) fn has_results(&self) -> bool {
         self.result_bytes() > 0
+    }
+
+    pub(super) fn has_logs(&self) -> bool {
+        let values = self.lease.reports.values();
+        values.logs.range(self.messages.clone()).next().is_some()
     }
 
     fn result_bytes(&self) -> usize {
         let values = self.lease.reports.values();
         let results = values.results.range(self.messages.clone());
-        results.map(|(_, result)| result.get().len()).sum()
+        let logs = values.logs.range(self.messages.clone()).map(|(_, log)| log.bytes);
+        results.map(|(_, result)| result.get().len()).chain(logs).sum()
     }
 }
 
@@ -540,6 +593,13 @@ fn verdict(result: SettleResult) -> Verdict {
     result.error.map_or(Ok(()), |error| Err(error.into()))
 }
 
+fn item_of(receipt: &str, log: Option<DeliveryLog>) -> Value {
+    match log {
+        Some(log) => json!({"receipt": receipt, "log": log}),
+        None => json!({"receipt": receipt}),
+    }
+}
+
 fn receipts(acks: &[Ack]) -> Vec<String> {
     let receipts = acks
         .iter()
@@ -550,10 +610,11 @@ fn receipts(acks: &[Ack]) -> Vec<String> {
 fn with_results(acks: &[Ack]) -> Vec<JobAck> {
     let mut items = Vec::new();
     for Ack { lease, messages, .. } in acks {
-        let values = lease.reports.values();
+        let mut values = lease.reports.values();
         for index in messages.clone() {
             let mut ack = JobAck::default();
             (ack.receipt, ack.result) = (lease.receipts[index].clone(), values.results.get(&index).cloned());
+            ack.log = values.logs.get_mut(&index).map(Log::take);
             items.push(ack);
         }
     }

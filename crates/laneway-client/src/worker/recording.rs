@@ -13,6 +13,7 @@ pub struct Recording(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     commits: Vec<Commit>,
+    logged: Vec<String>,
     error_code: Option<String>,
 }
 
@@ -48,9 +49,18 @@ impl Recording {
         self.state().commits.clone()
     }
 
+    /// What the handler has given to [`Job::log`](crate::Job::log).
+    pub fn logged(&self) -> Vec<String> {
+        self.state().logged.clone()
+    }
+
     /// Makes later commits fail with this error code, such as `ack_rejected`.
     pub fn fail_with(&self, code: &str) {
         self.state().error_code = Some(code.to_owned());
+    }
+
+    pub(super) fn log(&self, text: &str) {
+        self.state().logged.push(text.to_owned());
     }
 
     pub(super) fn record(&self, commit: Commit) -> Result<(), LanewayError> {

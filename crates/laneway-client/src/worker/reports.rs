@@ -1,13 +1,15 @@
-//! The results and progress of a run's jobs, on their way to the broker.
+//! The results, progress and logs of a run's jobs, on their way to the broker.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::{BoxFuture, Shared};
+use laneway_wire::queues::DeliveryLog;
 use serde_json::value::RawValue;
 use tokio::sync::Notify;
 
 use super::confirm::Confirmation;
+use super::log::Log;
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
@@ -19,6 +21,7 @@ pub(super) struct Reports {
 #[derive(Debug, Default)]
 pub(super) struct Values {
     pub(super) results: BTreeMap<usize, Box<RawValue>>,
+    pub(super) logs: BTreeMap<usize, Log>,
     /// The latest progress of the running job.
     pub(super) progress: Option<(usize, Arc<RawValue>)>,
     pub(super) is_progress_sent: bool,
@@ -35,6 +38,17 @@ impl Reports {
     pub(super) fn unsent_progress(&self) -> Option<(usize, Arc<RawValue>)> {
         let values = self.values();
         values.progress.clone().filter(|_| !values.is_progress_sent)
+    }
+
+    pub(super) fn log(&self, index: usize) -> Option<DeliveryLog> {
+        self.values().logs.get_mut(&index).map(Log::take)
+    }
+
+    pub(super) fn has_new_lines(&self, index: usize) -> bool {
+        self.values()
+            .logs
+            .get(&index)
+            .is_some_and(|log| log.has_new_lines)
     }
 
     /// The handler may have reported newer progress meanwhile.

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::Worker;
 use super::batch::Gatherer;
 use super::concurrency::Slots;
+use super::log::may_refuse_logs;
 use super::planner::{LONG_POLL, Load, Planner, Request};
 use super::prefetch::Prefetch;
 use super::protocol::{Ack, Run, Verdict, fit_in_receive};
@@ -403,8 +404,9 @@ async fn retry_acks(worker: Arc<Worker>, acks: Vec<Ack>, error: LanewayError) ->
         result
     };
     // Acks that made a receive too large are split when they go alone. An older broker refuses a
-    // receive with results or prefetch.
-    let failed = Some(error).filter(|error| !matches!(error.status(), Some(400 | 413)));
+    // receive with results, logs or prefetch.
+    let is_for_logs = may_refuse_logs(&error) && lock().iter().any(Ack::has_logs);
+    let failed = Some(error).filter(|error| !is_for_logs && !matches!(error.status(), Some(400 | 413)));
     worker.queue.cluster.retry(failed, None, attempt).await?;
     Ok(Event::Settled)
 }

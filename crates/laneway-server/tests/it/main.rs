@@ -48,6 +48,7 @@ mod library_failures;
 mod library_guest;
 mod library_jobs;
 mod library_kinds;
+mod library_logs;
 mod library_named_jobs;
 mod library_requests;
 mod library_sleep;
