@@ -123,7 +123,8 @@ impl Messages {
         let ids: BTreeSet<_> = {
             let store = self.rollups.store.lock();
             let cells = store
-                .all()
+                .cells
+                .iter()
                 .filter(|(key, cell)| cell.has_failures && is_recent(key));
             cells.map(|(key, _)| key.queue).collect()
         };

@@ -1,7 +1,7 @@
-//! Copies cells between nodes: each sends its changes every few seconds and when it stops, and everything to
-//! a peer that has restarted.
+//! Copies cells between nodes: each sends its changes within a few seconds and when it stops, and everything
+//! to a peer that has restarted. Idle nodes make no calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use laneway_storage::codec;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::store::{Cell, Coverage, Gap, Key, Process, Store};
 use crate::messages::Messages;
@@ -22,36 +22,39 @@ use crate::routing::join::join_all;
 use crate::routing::{Router, Verb};
 
 const INTERVAL: Duration = Duration::from_secs(5);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// By then a new process has caught up with the catalog, and a change has reached every node.
+/// By then a new process has all cells, and a change has reached every node.
 const CATCH_UP_SECONDS: u64 = 60;
+
+/// A crash loses one interval's counts, and may go unnoticed for another.
+const LOST_US: u64 = 2 * INTERVAL.as_secs() * 1_000_000;
 
 #[derive(Debug)]
 pub(crate) struct Rollups {
     pub(crate) store: Mutex<Store>,
-    cursors: Mutex<BTreeMap<u16, Cursor>>,
-    /// Each running peer, and when it last sent its changes.
-    senders: Mutex<BTreeMap<u16, (Process, WallTime)>>,
+    /// Locked after `store`.
+    peers: Mutex<BTreeMap<u16, Peer>>,
 }
 
-/// What a peer has received.
-#[derive(Clone, Copy, Debug, Default)]
-struct Cursor {
-    process: Process,
-    sequence: u64,
-    /// Up to this sequence number, it also gets the cells of other nodes.
-    all_until: u64,
+#[derive(Debug, Default)]
+struct Peer {
+    process: Option<Process>,
+    /// When that process was last known to run. `None` once it has sent its last counts.
+    seen: Option<WallTime>,
+    unsent: BTreeSet<Key>,
+    /// It has received everything, and has been connected since.
+    is_current: bool,
 }
 
 /// The response is the receiver's [`Process`]. Needs feature level 8.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ShareCells {
     from: Process,
-    to: Process,
-    sent: WallTime,
+    to: Option<Process>,
     cells: Vec<(Key, Cell)>,
     /// Set on the last page.
     coverage: Option<Coverage>,
@@ -70,57 +73,100 @@ impl Rollups {
         };
         Self {
             store: Mutex::new(Store::new(process, router.replicas.memory())),
-            cursors: Mutex::default(),
-            senders: Mutex::default(),
+            peers: Mutex::default(),
         }
     }
 
-    /// Also moves the cursor past the page.
-    fn next_page(&self, cursor: &mut Cursor, sent: WallTime, is_stopping: bool) -> ShareCells {
-        let store = self.store.lock();
-        let mut unsent = Vec::from_iter(store.cells.iter().filter(|(key, (sequence, _))| {
-            let is_wanted = key.process.node == store.process.node || *sequence <= cursor.all_until;
-            is_wanted && *sequence > cursor.sequence
-        }));
-        unsent.sort_by_key(|(_, (sequence, _))| *sequence);
-        let (mut cells, mut bytes) = (Vec::new(), 0);
-        for (key, (sequence, cell)) in &unsent {
-            if bytes < PAGE_BYTES {
-                bytes += cell.bytes();
-                cursor.sequence = *sequence;
-                cells.push((**key, cell.clone()));
+    /// Queues this node's changes for every peer. Returns the connected ones that need a call.
+    fn due_peers(&self, router: &Router, now: WallTime, is_stopping: bool) -> Vec<u16> {
+        let changed = std::mem::take(&mut self.store.lock().changed);
+        let (mut peers, mut due) = (self.peers.lock(), Vec::new());
+        let nodes = Vec::from_iter(router.peers.iter().flat_map(|peers| peers.nodes()));
+        peers.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            // A node that stops no longer pings, so it cannot tell which peers respond.
+            let is_connected = router.raft_id_of(node).is_some();
+            let peer = peers.entry(node).or_default();
+            peer.unsent.extend(&changed);
+            peer.is_current &= is_connected && changed.is_empty() && !is_stopping;
+            if peer.is_current {
+                peer.seen = peer.seen.and(Some(now));
+            } else if is_connected {
+                due.push(node);
             }
         }
-        ShareCells {
-            from: store.process,
-            to: cursor.process,
-            sent,
-            coverage: (cells.len() == unsent.len()).then(|| store.coverage.clone()),
-            cells,
-            is_stopping,
-        }
+        due
     }
 
-    fn receive(&self, page: ShareCells) -> Process {
-        let mut store = self.store.lock();
+    fn next_page(&self, node: u16, is_stopping: bool) -> Option<ShareCells> {
+        let (store, peers) = (self.store.lock(), self.peers.lock());
+        let peer = peers.get(&node)?;
+        let (mut cells, mut bytes) = (Vec::new(), 0);
+        let mut unsent = peer
+            .unsent
+            .iter()
+            .filter_map(|key| store.cells.get_key_value(key));
+        while bytes < PAGE_BYTES
+            && let Some((key, cell)) = unsent.next()
+        {
+            bytes += cell.bytes();
+            cells.push((*key, cell.clone()));
+        }
+        Some(ShareCells {
+            from: store.process,
+            to: peer.process,
+            cells,
+            coverage: unsent.next().is_none().then(|| store.coverage.clone()),
+            is_stopping,
+        })
+    }
+
+    /// Notes that `process` has received the page. Returns whether it now has everything.
+    fn delivered(&self, page: &ShareCells, process: Process, now: WallTime) -> bool {
+        let (mut store, mut peers) = (self.store.lock(), self.peers.lock());
+        let peer = peers.entry(process.node).or_default();
+        peer.meet(process, &mut store, now);
+        for (key, _) in &page.cells {
+            peer.unsent.remove(key);
+        }
+        peer.is_current = page.to == Some(process) && page.coverage.is_some();
+        peer.is_current
+    }
+
+    fn receive(&self, page: ShareCells, now: WallTime) -> Process {
+        let (mut store, mut peers) = (self.store.lock(), self.peers.lock());
+        let peer = peers.entry(page.from.node).or_default();
+        peer.meet(page.from, &mut store, now);
         for (key, cell) in page.cells {
             store.insert(key, cell);
         }
-        let mut senders = self.senders.lock();
-        if let Some((old, from)) = senders.insert(page.from.node, (page.from, page.sent))
-            && old != page.from
-        {
-            let to = page.from.started;
-            store.coverage.gaps.insert(Gap { from, to });
-        }
-        if let Some(coverage) = page.coverage.filter(|_| page.to == store.process) {
+        if let Some(coverage) = page.coverage.filter(|_| page.to == Some(store.process)) {
             store.coverage.since = store.coverage.since.min(coverage.since);
             store.coverage.gaps.extend(coverage.gaps);
-            if page.is_stopping {
-                senders.remove(&page.from.node);
-            }
+            peer.seen.take_if(|_| page.is_stopping);
         }
         store.process
+    }
+}
+
+impl Peer {
+    /// A new process needs every cell, and leaves a gap if the one before it did not send its last counts.
+    fn meet(&mut self, process: Process, store: &mut Store, now: WallTime) {
+        if self.process == Some(process) {
+            self.seen = self.seen.and(Some(now));
+            return;
+        }
+        if let Some(seen) = self.seen {
+            let to = process.started;
+            let from = WallTime(seen.min(to).0.saturating_sub(LOST_US));
+            store.coverage.gaps.insert(Gap { from, to });
+        }
+        *self = Self {
+            process: Some(process),
+            seen: Some(now),
+            unsent: store.cells.keys().copied().collect(),
+            is_current: false,
+        };
     }
 }
 
@@ -130,15 +176,13 @@ impl Messages {
     }
 
     pub(crate) async fn keep_rollups(self) {
+        let mut expired = Instant::now();
         loop {
             sleep(INTERVAL).await;
             self.share_rollups(false).await;
-            let (now, mut store) = (self.now(), self.rollups.store.lock());
-            let is_new = now < store.process.started.plus_seconds(CATCH_UP_SECONDS);
-            self.catalog(|catalog| store.expire(now, |queue| is_new || catalog.queue(queue).is_some()));
-            if !self.shares_rollups() && self.router.peers.iter().any(|it| it.nodes().next().is_some()) {
-                // Until then, a peer that restarts takes its counts with it.
-                store.coverage.since = now;
+            if expired.elapsed() >= EXPIRY_INTERVAL {
+                expired = Instant::now();
+                self.expire_rollups();
             }
         }
     }
@@ -146,15 +190,25 @@ impl Messages {
     pub(crate) fn share_rollups(&self, is_stopping: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.flush_counts();
+            let due = self.rollups.due_peers(&self.router, self.now(), is_stopping);
             if self.shares_rollups() {
-                // A node that stops no longer pings, so it cannot tell which peers respond.
-                let peers = self.router.peers.iter().flat_map(|peers| peers.nodes());
-                let peers = peers.filter(|peer| self.router.raft_id_of(*peer).is_some());
-                let calls = Vec::from_iter(peers.map(|peer| self.share_with(peer, is_stopping)));
+                let calls = Vec::from_iter(due.into_iter().map(|peer| self.share_with(peer, is_stopping)));
                 // The next round sends the rest.
                 drop(timeout(ROUND_TIMEOUT, join_all(calls)).await);
+            } else if self.router.peers.iter().any(|it| it.nodes().next().is_some()) {
+                // Until then, a peer that restarts takes its counts with it.
+                self.rollups.store.lock().coverage.since = self.now();
             }
         })
+    }
+
+    /// It first runs after [`EXPIRY_INTERVAL`], when the catalog knows the queues of the peers' cells.
+    fn expire_rollups(&self) {
+        let (now, mut store) = (self.now(), self.rollups.store.lock());
+        self.catalog(|catalog| store.expire(now, |queue| catalog.queue(queue).is_some()));
+        for peer in self.rollups.peers.lock().values_mut() {
+            peer.unsent.retain(|key| store.cells.contains_key(key));
+        }
     }
 
     /// Fetches what the peers have not sent yet. Returns those that did not respond.
@@ -191,7 +245,9 @@ impl Messages {
 
     pub(crate) async fn receive_cells(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         let page = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.rollups.receive(page)).into()])
+        Ok(vec![
+            codec::encode(&self.rollups.receive(page, self.now())).into(),
+        ])
     }
 
     pub(crate) async fn send_cells(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
@@ -204,20 +260,10 @@ impl Messages {
     }
 
     async fn share_with(&self, peer: u16, is_stopping: bool) -> Option<()> {
-        let rollups = &self.rollups;
         loop {
-            let mut cursor = rollups.cursors.lock().get(&peer).copied().unwrap_or_default();
-            let page = rollups.next_page(&mut cursor, self.now(), is_stopping);
+            let page = self.rollups.next_page(peer, is_stopping)?;
             let process = codec::decode(&self.call_peer(peer, page.to_call()).await?).ok()?;
-            if process != page.to {
-                cursor = Cursor {
-                    process,
-                    sequence: 0,
-                    all_until: rollups.store.lock().sequence,
-                };
-            }
-            rollups.cursors.lock().insert(peer, cursor);
-            if process == page.to && page.coverage.is_some() {
+            if self.rollups.delivered(&page, process, self.now()) {
                 return Some(());
             }
         }

@@ -110,9 +110,9 @@ pub(crate) struct Coverage {
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) process: Process,
-    /// Each with the value of `sequence` at which it was stored.
-    pub(super) cells: BTreeMap<Key, (u64, Cell)>,
-    pub(super) sequence: u64,
+    pub(crate) cells: BTreeMap<Key, Cell>,
+    /// The cells that this process has changed since it last queued them for its peers.
+    pub(super) changed: BTreeSet<Key>,
     pub(super) coverage: Coverage,
     /// The time up to which a queue has lost cells for lack of memory.
     evicted: BTreeMap<QueueId, WallTime>,
@@ -130,7 +130,7 @@ impl Store {
         Self {
             process,
             cells: BTreeMap::new(),
-            sequence: 0,
+            changed: BTreeSet::new(),
             coverage: Coverage {
                 since: process.started,
                 gaps: BTreeSet::new(),
@@ -141,14 +141,9 @@ impl Store {
         }
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = (&Key, &Cell)> {
-        self.cells.iter().map(|(key, (_, cell))| (key, cell))
-    }
-
     /// Oldest first.
     pub(crate) fn of(&self, queue: QueueId) -> impl Iterator<Item = (&Key, &Cell)> {
-        let cells = self.cells.range(Key::all_of(queue));
-        cells.map(|(key, (_, cell))| (key, cell))
+        self.cells.range(Key::all_of(queue))
     }
 
     /// Changes this process's current cell, which may be empty.
@@ -165,26 +160,22 @@ impl Store {
             window,
             process: self.process,
         };
-        let mut cell = self.cells.get(&key).map(|it| it.1.clone()).unwrap_or_default();
+        let mut cell = self.cells.get(&key).cloned().unwrap_or_default();
         cell.changed = now.max(WallTime(cell.changed.0 + 1));
         edit(&mut cell);
+        self.changed.insert(key);
         self.insert(key, cell);
     }
 
     /// Ignores a version that is not newer.
     pub(super) fn insert(&mut self, key: Key, cell: Cell) {
-        if self
-            .cells
-            .get(&key)
-            .is_some_and(|it| it.1.changed >= cell.changed)
-        {
+        if self.cells.get(&key).is_some_and(|it| it.changed >= cell.changed) {
             return;
         }
-        self.sequence += 1;
         let added = cell.bytes();
-        let old = self.cells.insert(key, (self.sequence, cell));
+        let old = self.cells.insert(key, cell);
         self.charge
-            .resize(self.charge.bytes() + added - old.map_or(0, |it| it.1.bytes()));
+            .resize(self.charge.bytes() + added - old.as_ref().map_or(0, Cell::bytes));
         if self.charge.bytes() > self.bytes_max {
             self.evict();
         }
@@ -194,8 +185,7 @@ impl Store {
         // A chart begins a little before its window.
         let is_recent = |key: &Key| key.window.start(now) < key.end().plus_seconds(60);
         self.cells.retain(|key, _| is_recent(key) && exists(key.queue));
-        self.charge
-            .resize(self.cells.values().map(|it| it.1.bytes()).sum());
+        self.charge.resize(self.cells.values().map(Cell::bytes).sum());
         let oldest = Window::Day.start(now);
         self.evicted.retain(|queue, to| oldest < *to && exists(*queue));
         let gaps = &mut self.coverage.gaps;
@@ -226,7 +216,7 @@ impl Store {
     /// an eighth of the limit, which makes it rare.
     fn evict(&mut self) {
         let mut sizes = BTreeMap::<_, u64>::new();
-        for (key, cell) in self.all() {
+        for (key, cell) in &self.cells {
             *sizes.entry(key.queue).or_default() += cell.bytes();
         }
         let mut largest: BinaryHeap<_> = sizes.into_iter().map(|(queue, bytes)| (bytes, queue)).collect();
