@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobFilter, JobKey, Listed, Located};
+use laneway_core::internal::jobs::{JobFilter, JobId, JobKey, Listed, Located};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
@@ -19,8 +19,8 @@ use crate::routing::AtLeader;
 /// Room for a job without its values, with a long error.
 pub(super) const LISTED_JOB_BYTES: u64 = 8 << 10;
 
-/// However many partitions share a scan, each may return this many jobs, since one may hold them all.
-const PARTITION_JOBS_MIN: usize = 100;
+/// However many partitions share a scan, each may return this many jobs.
+const PARTITION_JOBS_MIN: usize = 16;
 
 #[doc(hidden)]
 impl Messages {
@@ -52,13 +52,37 @@ impl Messages {
         limit: usize,
     ) -> Result<Listed<FullJob>, RequestError> {
         let share = limit / usize::from(self.router.slots().count());
-        let list = ListJobs(filter.clone(), share.max(PARTITION_JOBS_MIN).min(limit));
-        let lists = if only_open {
+        let first = ListJobs(filter.clone(), share.max(PARTITION_JOBS_MIN).min(limit));
+        let lists = self.ask_lists(first, only_open).await?;
+        let head = |(jobs, end): &Listed<FullJob>| jobs.first().map(|(key, _)| *key).or(*end);
+        let heads: Vec<JobKey> = lists.iter().filter_map(head).collect();
+        let (mut jobs, end) = merge(lists, limit);
+        let Some(end) = end.filter(|_| jobs.len() <= limit / 2) else {
+            return Ok((jobs, end));
+        };
+        // Consecutive sends often share a partition, and then the others' jobs were too old for this page.
+        // Rather than read those again for every share, continue in the time before they begin.
+        let (reached, older): (Vec<JobKey>, Vec<JobKey>) = heads.into_iter().partition(|head| *head >= end);
+        let floor = older.into_iter().max().map(|(time, _)| WallTime(time.0 + 1));
+        let rest = JobFilter {
+            since: floor.unwrap_or(filter.since),
+            before: Some(end),
+            ..filter.clone()
+        };
+        let room = limit - jobs.len();
+        let second = ListJobs(rest, room.div_ceil(reached.len()));
+        let (more, stopped) = merge(self.ask_lists(second, only_open).await?, room);
+        jobs.extend(more);
+        let at_floor = floor.map(|time| end.min((time, JobId(0))));
+        Ok((jobs, stopped.or(at_floor)))
+    }
+
+    async fn ask_lists(&self, list: ListJobs, only_open: bool) -> Result<Vec<Listed<FullJob>>, RequestError> {
+        Ok(if only_open {
             Box::pin(self.router.ask_all(ListOpenJobs(list))).await?
         } else {
             Box::pin(self.router.ask_all(list)).await?
-        };
-        Ok(merge(lists, limit))
+        })
     }
 }
 
@@ -169,8 +193,6 @@ impl ListJobs {
 
 #[cfg(test)]
 mod tests {
-    use laneway_core::internal::jobs::JobId;
-
     use super::*;
 
     #[test]

@@ -148,6 +148,19 @@ async fn batches_cover_a_backlog_and_spare_later_jobs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn batch_is_full_although_one_partition_has_all_its_jobs() {
+    let (broker, _others) = &Broker::start_spread::<4>().await;
+    create_for_tenants(broker).await;
+    let small = (0..8).map(|tenant| format!("small {tenant}"));
+    for tenant in small.chain(vec!["large".to_owned(); 12]) {
+        send(broker, "q", json!(vec![job("a", &tenant); 100])).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(read(broker, "/v1/job-count").await["matched"], 1_000);
+    assert_eq!(act(broker, "cancel?queue=q").await, 2_000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn job_that_changes_after_the_listing_is_left_alone() {
     let (broker, node) = &Broker::start().await.with_node();
     let messages = node.message_queues();
