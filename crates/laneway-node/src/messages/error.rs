@@ -169,16 +169,15 @@ impl From<AdminError> for Error {
             AdminError::QueueNotFound | AdminError::DestinationNotFound => ErrorCode::QueueNotFound,
             AdminError::QueueExists => ErrorCode::QueueExists,
             AdminError::QueueInUse(_) => ErrorCode::QueueInUse,
-            AdminError::QueuesFull | AdminError::SubscriptionsFull | AdminError::ExceptionsFull => {
-                ErrorCode::LimitReached
-            }
+            AdminError::QueuesFull | AdminError::SubscriptionsFull => ErrorCode::LimitReached,
             AdminError::DeadLetterQueueNotFound => ErrorCode::DeadLetterQueueNotFound,
             AdminError::TypeMismatch => ErrorCode::QueueTypeMismatch,
             AdminError::SelfTarget => ErrorCode::InvalidRedrive,
             AdminError::Cycle => ErrorCode::RedriveCycle,
-            AdminError::ScopeFixed | AdminError::FifoOnly | AdminError::MetadataTooLarge => {
-                ErrorCode::InvalidRequest
-            }
+            AdminError::ScopeFixed
+            | AdminError::FifoOnly
+            | AdminError::MetadataTooLarge
+            | AdminError::ExceptionsFull => ErrorCode::InvalidRequest,
             AdminError::NotADeadLetterQueue => ErrorCode::NotADeadLetterQueue,
             AdminError::RedriveActive(_) => ErrorCode::RedriveActive,
             AdminError::RedriveNotFound => ErrorCode::RedriveNotFound,

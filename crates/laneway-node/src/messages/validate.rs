@@ -46,6 +46,14 @@ pub(super) fn text(field: &str, text: Option<&str>, chars_max: usize) -> Result<
     Ok(())
 }
 
+pub(super) fn group(field: &str, group: Option<&str>) -> Result<(), Error> {
+    text(field, group, ID_CHARS_MAX)?;
+    if group.is_some_and(|group| group.starts_with(GROUP_MARK)) {
+        return Err(Error::invalid("groupId cannot begin with a NUL character"));
+    }
+    Ok(())
+}
+
 fn name(field: &str, name: &str, bytes_max: usize) -> Result<(), Error> {
     text(field, Some(name), bytes_max)?;
     match name
@@ -166,16 +174,9 @@ pub(super) fn message(queue: &Queue, message: &NewMessage, reserved_prefix: &str
         _ => {}
     }
     range("delay", message.delay_seconds, DELAY_SECONDS)?;
-    text("groupId", message.group_id.as_deref(), ID_CHARS_MAX)?;
-    if [&message.group_id, &message.tenant]
-        .into_iter()
-        .flatten()
-        .any(|key| key.starts_with(GROUP_MARK))
-    {
-        return Err(Error::invalid("groupId cannot begin with a NUL character"));
-    }
+    group("groupId", message.group_id.as_deref())?;
     text("dedupId", message.dedup_id.as_deref(), ID_CHARS_MAX)?;
-    text("tenant", message.tenant.as_deref(), ID_CHARS_MAX)?;
+    group("tenant", message.tenant.as_deref())?;
     text("sender", message.sender.as_deref(), 1_024)?;
     text("trace header", message.trace_header.as_deref(), 1_024)?;
     attributes(&message.attributes, reserved_prefix)

@@ -1,6 +1,8 @@
 //! Listing, pausing, limiting and purging the groups of a standard queue.
 
 use laneway_node::FeatureLevel;
+use laneway_node::internal::UNTIL_RESUMED;
+use laneway_node::messages::{QueuePatch, QueueRef};
 
 use super::*;
 
@@ -156,6 +158,17 @@ async fn refusals_say_what_is_wrong() {
         let response = call(broker, line, body.clone()).await.expect(400);
         assert!(response.body.contains(problem), "{line}: {response:?}");
     }
+
+    let (queue, mut full) = (QueueRef::new("default", "q"), QueuePatch::default());
+    for group in 0..1_000 {
+        full.set_group_pause(&group.to_string(), Some(UNTIL_RESUMED));
+    }
+    let messages = broker.node.message_queues();
+    messages.update_queue(&queue, full).await.unwrap();
+    let refused = call(broker, "POST /q/groups/pause", named.clone()).await;
+    assert!(refused.expect(400).body.contains("at most 1000 pauses"));
+    act(broker, "resume", json!({"groupId": "0"})).await;
+    act(broker, "pause", named.clone()).await;
 
     let old = &Broker::start_at(FeatureLevel::RELEASE_0_7).await;
     create(old, json!({"name": "q", "fairGroups": true})).await;

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{CatalogVersion, QueueId};
-use laneway_core::internal::controls::{GROUP_MARK, Limit, UNTIL_RESUMED};
+use laneway_core::internal::controls::{Limit, UNTIL_RESUMED};
 use laneway_core::messages::{AdminAction, QueueAction};
 use laneway_raft::FeatureLevel;
 
 use crate::api::RequestError;
 use crate::background::Next;
+use crate::messages::jobs::errors::failed;
 use crate::messages::{Error, Messages, Queue, QueuePatch, QueueRef, WallTime, validate};
 use crate::routing::join::join_all;
 
@@ -86,10 +87,7 @@ impl Messages {
         queue: &QueueRef,
         group: Option<&str>,
     ) -> Result<Arc<Queue>, Error> {
-        validate::text("groupId", group, validate::ID_CHARS_MAX)?;
-        if group.is_some_and(|group| group.starts_with(GROUP_MARK)) {
-            return Err(Error::invalid("groupId cannot begin with a NUL character"));
-        }
+        validate::group("groupId", group)?;
         let queue = self.queue(queue).await?;
         if queue.is_fifo() {
             return Err(Error::invalid(
@@ -124,10 +122,6 @@ impl Messages {
             }
         }
         let error = join_all(updates).await.into_iter().find_map(Result::err);
-        Ok(Next::after(INTERVAL).despite(error.map(|error| RequestError {
-            class: error.code.class(),
-            code: error.code.as_str(),
-            message: error.message,
-        })))
+        Ok(Next::after(INTERVAL).despite(error.map(failed)))
     }
 }

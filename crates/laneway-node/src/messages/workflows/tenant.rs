@@ -17,7 +17,7 @@ impl WorkflowRequest {
             let mut jobs = self.steps.iter().flat_map(|step| &step.jobs);
             self.group = jobs.find_map(|job| job.outgoing.message.group_id.clone());
         }
-        validate::text("groupId", self.group.as_deref(), validate::ID_CHARS_MAX)?;
+        validate::group("groupId", self.group.as_deref())?;
         let group = self.group.as_deref();
         self.steps
             .iter_mut()
@@ -30,7 +30,7 @@ impl WorkflowRequest {
 pub(super) fn inherit(group: Option<&str>, jobs: &mut [StepJob]) -> Result<(), Error> {
     for message in jobs.iter_mut().map(|job| &mut job.outgoing.message) {
         if let Some(own) = message.group_id.take().filter(|own| Some(own.as_str()) != group) {
-            validate::text("groupId", Some(&own), validate::ID_CHARS_MAX)?;
+            validate::group("groupId", Some(&own))?;
             let expected = group.map_or_else(|| "none".to_owned(), |group| format!("{group:?}"));
             return Err(Error::invalid(format!(
                 "all jobs of a workflow have its groupId, which is {expected} and not {own:?}; start a workflow for each tenant"
