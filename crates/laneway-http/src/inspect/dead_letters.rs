@@ -12,7 +12,7 @@ use laneway_node::inspect::{Kind, Scope};
 use laneway_node::internal::jobs::JobLabel;
 use laneway_node::internal::{Audience, FailureSubject, Source};
 use laneway_node::triage::{Action, Filter, LetterId, SortKey};
-use laneway_node::{DeadLetterRef, Destination, FeatureLevel};
+use laneway_node::{DeadLetterRef, Destination};
 use laneway_wire::dead_letters::{LetterReplay, ReplayedLetter};
 use laneway_wire::failures::{LetterDetails, LetterDetailsPage};
 use laneway_wire::inspect::{self as wire, RESOLVE_MAX};
@@ -38,22 +38,13 @@ pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Respons
     )
     .await?;
     let filter = filter(call.query.text("group"), call.query.text("search"))?;
-    let by_pattern = match call.query.text("groupBy").map(str::to_lowercase).as_deref() {
-        None | Some("error") => false,
-        Some("pattern") => true,
+    let (inspector, scope) = (call.gateway.node.inspector(), scope(&call)?);
+    let _memory = reserve_for_listing().await?;
+    let found = match call.query.text("groupBy").map(str::to_lowercase).as_deref() {
+        None | Some("error") => inspector.error_groups(scope, filter).await?,
+        Some("pattern") => inspector.pattern_groups(scope, filter).await?,
         Some(_) => return Err(ApiError::bad_request("groupBy must be error or pattern")),
     };
-    if by_pattern {
-        let node = &call.gateway.node;
-        Box::pin(node.require_level(FeatureLevel::RELEASE_0_8, "groupBy=pattern")).await?;
-    }
-    let _memory = reserve_for_listing().await?;
-    let found = call
-        .gateway
-        .node
-        .inspector()
-        .group_letters(scope(&call)?, filter, by_pattern)
-        .await?;
     let all = || found.groups.iter().map(|(.., group)| group);
     let body = wire::ErrorGroups {
         total: found.groups.len(),

@@ -8,7 +8,7 @@ use laneway_node::access::Permission;
 use laneway_node::internal::jobs::NOT_DUE;
 use laneway_node::internal::{Accepted, ControlView, Due, PeekFilter, Unchanged, Wait, map_payloads};
 use laneway_node::messages::{Message, MessageId, MessageState, Messages, PeekedMessage, WallTime};
-use laneway_node::{ErrorClass, FeatureLevel, RequestError, budget};
+use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
 use laneway_wire::queues as wire;
 
@@ -73,11 +73,7 @@ pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response,
     };
     let filter = match (call.query.flag("stuck"), state) {
         (false, state) => PeekFilter::State(state),
-        (true, None) => {
-            let node = &call.gateway.node;
-            Box::pin(node.require_level(FeatureLevel::RELEASE_0_8, "stuck")).await?;
-            PeekFilter::Stuck
-        }
+        (true, None) => PeekFilter::Stuck,
         (true, Some(_)) => return Err(ApiError::bad_request("give state or stuck, not both")),
     };
     let (page, queue) = (call.page()?, call.queue().await?);

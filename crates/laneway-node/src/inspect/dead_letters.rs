@@ -8,11 +8,12 @@ use futures_util::future::{BoxFuture, try_join};
 use laneway_raft::FeatureLevel;
 
 use super::{Inspector, Kind, Member, Scope};
-use crate::api::DeadLetterRef;
 use crate::api::triage::{Action, ErrorGroup, Filter, Letter, LetterId, SortKey};
+use crate::api::{DeadLetterRef, RequestError};
 use crate::dead_letters::search::{GroupByPattern, Matches, Search, SearchLetters};
 use crate::dead_letters::task::{Source, Task};
 use crate::dead_letters::{START, messages};
+use crate::messages::jobs::errors::failed;
 use crate::messages::{Error, ErrorCode, WallTime};
 use crate::routing::join::try_join_all;
 
@@ -88,9 +89,23 @@ impl Inspector {
         self.group_letters(scope, filter, false)
     }
 
-    /// Groups the matching dead letters by queue, origin, and either the error or its pattern.
+    /// Like [`Self::error_groups`], by the errors' patterns. Unlike [`Error`], its error can say that the
+    /// feature level is too low.
     #[doc(hidden)]
-    pub fn group_letters<'a>(
+    pub fn pattern_groups<'a>(
+        &'a self,
+        scope: Scope<'a>,
+        filter: Filter,
+    ) -> BoxFuture<'a, Result<GroupedLetters, RequestError>> {
+        Box::pin(async move {
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_8, "grouping by pattern")
+                .await?;
+            self.group_letters(scope, filter, true).await.map_err(failed)
+        })
+    }
+
+    fn group_letters<'a>(
         &'a self,
         scope: Scope<'a>,
         filter: Filter,
@@ -280,9 +295,6 @@ impl Inspector {
     async fn search_parts(&self, members: &[Member], search: &Arc<Search>) -> Result<Vec<Matches>, Error> {
         let (router, host) = (&*self.router, &*self.dead_letters);
         if search.by_pattern {
-            router
-                .require_level(FeatureLevel::RELEASE_0_8, "grouping by pattern")
-                .await?;
             let holders = members.iter().map(|member| (member.kind, member.id)).collect();
             let request = GroupByPattern(holders, search.filter.clone());
             let parts = router.read_available(|route| {

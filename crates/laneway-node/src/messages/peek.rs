@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::messages::{Age, Position};
-use laneway_raft::FeatureLevel;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -27,7 +26,7 @@ const PEEKS_PER_SECOND_MAX: u32 = 10;
 #[derive(Clone, Copy, Debug)]
 pub enum PeekFilter {
     State(Option<MessageState>),
-    /// Those that have failed or timed out, in the order of their first receives.
+    /// Those that have failed or timed out, in the order of their first receives. Needs feature level 8.
     Stuck,
 }
 
@@ -117,10 +116,7 @@ impl Messages {
         };
         let parts = match filter {
             PeekFilter::State(state) => Box::pin(router.ask_all(scan(state))).await?,
-            PeekFilter::Stuck => {
-                Box::pin(router.require_level(FeatureLevel::RELEASE_0_8, "listing stuck messages")).await?;
-                Box::pin(router.ask_all(ScanStuck(scan(None)))).await?
-            }
+            PeekFilter::Stuck => Box::pin(router.ask_all(ScanStuck(scan(None)))).await?,
         };
         // Past the earliest place where a partition stopped, the merged order could have holes.
         let mut end = parts.iter().filter_map(|part| part.stopped_at).min();

@@ -9,6 +9,7 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::messages::{DeliveryState, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::Stamps;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::api::RequestError;
 use crate::messages::header::Header;
+use crate::messages::jobs::errors::failed;
 use crate::messages::leader::Leader;
 use crate::messages::peek::PeekFilter;
 use crate::messages::{
@@ -247,12 +249,24 @@ impl Messages {
         queue: &QueueRef,
         filter: PeekFilter,
         page: &PageRequest,
-    ) -> Result<Page<(PeekedMessage, ControlView)>, Error> {
-        let (queue, Page { items, next_cursor }) = self.peek_stored(queue, filter, page).await?;
+    ) -> Result<Page<(PeekedMessage, ControlView)>, RequestError> {
+        if matches!(filter, PeekFilter::Stuck) {
+            Box::pin(
+                self.router
+                    .require_level(FeatureLevel::RELEASE_0_8, "listing stuck messages"),
+            )
+            .await?;
+        }
+        let (queue, Page { items, next_cursor }) =
+            self.peek_stored(queue, filter, page).await.map_err(failed)?;
         let items = items
             .into_iter()
             .map(|(receipt, peeked)| (receipt.position, peeked));
-        let items = self.explain(&queue, items.collect()).await?;
+        let items = self
+            .explain(&queue, items.collect())
+            .await
+            .map_err(Error::from)
+            .map_err(failed)?;
         Ok(Page { items, next_cursor })
     }
 
