@@ -16,20 +16,35 @@ use crate::gateway::Gateway;
 use crate::names::Segments;
 use crate::query::Query;
 
+/// The routes whose action does not follow from their permission.
+const ACTIONS_BY_PATH: &[(&str, &str, Option<AuditAction>)] = &[
+    // Its queues are in the body, so its handler records it.
+    ("post", "/api/v1/fetch", None),
+    // These two show no payloads or results.
+    ("get", "/v1/workflows", None),
+    ("get", "/v1/job-count", None),
+    ("post", "/v1/jobs/{id}/cancel", Some(AuditAction::CancelJob)),
+    ("post", "/v1/jobs/{id}/wake", Some(AuditAction::WakeJob)),
+    ("post", "/v1/job-actions/cancel", Some(AuditAction::CancelJob)),
+    ("post", "/v1/job-actions/run-now", Some(AuditAction::RunJobsNow)),
+    (
+        "post",
+        "/v1/workflows/{id}/cancel",
+        Some(AuditAction::CancelWorkflow),
+    ),
+    ("post", "/streams/v1/queries", Some(AuditAction::ResetStream)),
+];
+
 /// The action under which a route is audited, if it is.
 pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
     let (method, path) = (route.operation.method, route.operation.path);
+    if let Some((.., action)) = ACTIONS_BY_PATH
+        .iter()
+        .find(|row| (row.1, row.0) == (path, method))
+    {
+        return *action;
+    }
     match route.permission {
-        // Its queues are in the body, so its handler records it.
-        Permission::Peek if path == "/api/v1/fetch" => None,
-        // They show no payloads or results.
-        Permission::Peek if matches!(path, "/v1/workflows" | "/v1/job-count") => None,
-        Permission::Send if matches!(path, "/v1/jobs/{id}/cancel" | "/v1/job-actions/cancel") => {
-            Some(AuditAction::CancelJob)
-        }
-        Permission::RedrivesStart if path == "/v1/job-actions/run-now" => Some(AuditAction::RunJobsNow),
-        Permission::Send if path == "/v1/jobs/{id}/wake" => Some(AuditAction::WakeJob),
-        Permission::Send if path == "/v1/workflows/{id}/cancel" => Some(AuditAction::CancelWorkflow),
         // Without a caller to name, reads of lane queues stay free of writes.
         Permission::Peek => {
             (path.starts_with("/v1/") || gateway.requires_credentials()).then_some(AuditAction::Peek)
@@ -57,7 +72,6 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
                 _ => AuditAction::Configure,
             })
         }
-        Permission::StateWrite if path == "/streams/v1/queries" => Some(AuditAction::ResetStream),
         Permission::SchedulesManage if method != "delete" => Some(AuditAction::Schedule),
         // The catalog records key changes itself.
         Permission::Keys => None,
