@@ -7,7 +7,7 @@ use std::time::Duration;
 use laneway_wire::input::{boolean, duration, is_alias};
 
 use crate::error::ApiError;
-use crate::names::{decode, without_cr};
+use crate::names::{decode, quoted, without_cr};
 use crate::warning;
 
 /// The parameters of a request.
@@ -40,7 +40,7 @@ impl Query {
                 return Err(ApiError::bad_request(message));
             }
             if value.is_empty() {
-                let message = format!("{name} has no value, nothing was deleted; omit it to select all");
+                let message = format!("{name} has no value, nothing was changed; omit it to select all");
                 return Err(ApiError::bad_request(message));
             }
         }
@@ -72,6 +72,16 @@ impl Query {
         boolean(word).unwrap_or_else(|| {
             warning::unknown_word(name, word, "false", "true, false, yes, no, 1, 0");
             false
+        })
+    }
+
+    /// A boolean, by default false. An unknown word is refused.
+    pub(crate) fn strict_flag(&self, name: &str) -> Result<bool, ApiError> {
+        let Some(word) = self.text(name) else {
+            return Ok(false);
+        };
+        boolean(word).ok_or_else(|| {
+            ApiError::bad_request(format!("{name} must be true or false, not {}", quoted(word)))
         })
     }
 

@@ -10,7 +10,6 @@ use laneway_node::budget::{reserve_for_listing, reserve_for_payloads};
 use laneway_node::inspect::{Kind, Scope};
 use laneway_node::internal::{HeadAction, HeadState, Located, Selector, StuckFilter};
 use laneway_node::messages::ErrorCode;
-use laneway_wire::input::boolean;
 use laneway_wire::stuck as wire;
 
 use super::{error_group, kind_name, page};
@@ -70,7 +69,7 @@ pub(crate) async fn resume_all(gateway: Gateway, request: Request) -> Result<Res
     let NoFields {} = call.body()?;
     let (scope, filter, inspector) = (scope(&call)?, filter(&call)?, call.gateway.node.inspector());
     let mut body = wire::ResumedLanes::default();
-    body.dry_run = flag(&call, "dryRun")?;
+    body.dry_run = call.query.strict_flag("dryRun")?;
     body.resumed = if body.dry_run {
         inspector.parked_groups(scope, filter).await?.lanes
     } else {
@@ -144,7 +143,10 @@ pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Respons
     let call = read_strictly(gateway, request, &parameters).await?;
     let NoFields {} = call.body()?;
     let (scope, selector) = (scope(&call)?, selector(&call)?);
-    let (with_earlier, dry_run) = (flag(&call, "withEarlier")?, flag(&call, "dryRun")?);
+    let (with_earlier, dry_run) = (
+        call.query.strict_flag("withEarlier")?,
+        call.query.strict_flag("dryRun")?,
+    );
     let inspector = call.gateway.node.inspector();
     let deleted = inspector
         .delete_message(scope, selector, with_earlier, dry_run)
@@ -179,7 +181,7 @@ async fn act_without_body(
 }
 
 async fn act(call: &Call, action: HeadAction) -> Result<Response, ApiError> {
-    let (scope, selector, dry_run) = (scope(call)?, selector(call)?, flag(call, "dryRun")?);
+    let (scope, selector, dry_run) = (scope(call)?, selector(call)?, call.query.strict_flag("dryRun")?);
     let removes_head = matches!(action, HeadAction::Skip | HeadAction::DeadLetter);
     if removes_head && !dry_run && !selector.names_message() && call.idempotency_key()?.is_some() {
         return Err(ApiError::bad_request(
@@ -243,10 +245,6 @@ fn filter(call: &Call) -> Result<StuckFilter, ApiError> {
         })?,
         until: parse(call, "until", "a time", stamp::parse)?,
     })
-}
-
-fn flag(call: &Call, name: &str) -> Result<bool, ApiError> {
-    Ok(parse(call, name, "true or false", boolean)?.unwrap_or(false))
 }
 
 fn parse<T>(

@@ -8,7 +8,6 @@ use axum::response::{IntoResponse, Response};
 use laneway_node::internal::{ControlCounts, counts_are_partial};
 use laneway_node::messages::{DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType};
 use laneway_wire::Given;
-use laneway_wire::input::boolean;
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};
@@ -111,16 +110,12 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
     let call = Call::read(gateway, request, PARAMETERS).await?;
     // An empty or misspelled value must not widen the purge.
     call.query.only(PARAMETERS)?;
-    let flag = |name: &str| {
-        let value = call.query.text(name).map_or(Some(false), boolean);
-        value.ok_or_else(|| ApiError::bad_request(format!("{name} must be true or false")))
-    };
     let NoFields {} = call.body()?;
     let queue = call.queue().await?;
     let key = call.idempotency_key()?;
-    let purged = if flag("onlyWaiting")? {
+    let purged = if call.query.strict_flag("onlyWaiting")? {
         call.messages()
-            .purge_waiting(&queue, flag("includeDelayed")?, key)
+            .purge_waiting(&queue, call.query.strict_flag("includeDelayed")?, key)
             .await?
     } else if call.query.text("includeDelayed").is_some() {
         return Err(ApiError::bad_request(

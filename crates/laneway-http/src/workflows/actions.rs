@@ -5,14 +5,13 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{JobAction, MatchedJobs};
-use laneway_wire::input::boolean;
 use laneway_wire::workflows as wire;
 
-use super::filter;
+use super::{filter, params};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::queues::call::{Call, NoFields};
+use crate::queues::call::Call;
 use crate::{json, stamp};
 
 pub(crate) async fn count(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -37,23 +36,9 @@ pub(crate) async fn replay(gateway: Gateway, request: Request) -> Result<Respons
 }
 
 async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Response, ApiError> {
-    let call = Call::read(
-        gateway,
-        request,
-        &[filter::PARAMETERS, &["dryRun", "cursor"]].concat(),
-    )
-    .await?;
+    let (call, dry_run) = params::read_bulk(gateway, request, filter::PARAMETERS).await?;
     // A filter finds jobs as a listing does. A mere sender can cancel only those whose ids it knows.
     call.caller().check(Permission::Peek)?;
-    // A filter that is empty, or given in the body, must not widen the action.
-    if let Some(name) = call.query.names().find(|name| call.query.text(name).is_none()) {
-        return Err(ApiError::bad_request(format!(
-            "{name} has no value, so nothing was changed"
-        )));
-    }
-    let NoFields {} = call.body()?;
-    let dry_run = call.query.text("dryRun").map_or(Some(false), boolean);
-    let dry_run = dry_run.ok_or_else(|| ApiError::bad_request("dryRun must be true or false"))?;
     let (selection, cursor) = (filter::selection(&call).await?, call.query.text("cursor"));
     let queue = selection.filter.queue.clone().unwrap_or_default();
     let jobs = match call.messages().match_jobs(selection, Some(action), cursor).await {

@@ -5,7 +5,6 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Denied;
 use laneway_node::internal::jobs::{RecordFilter, RecordKind};
-use laneway_wire::input::boolean;
 use laneway_wire::workflows::DeletedRecords;
 
 use super::params;
@@ -13,28 +12,17 @@ use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
-use crate::queues::call::{Call, NoFields};
-
-const PARAMETERS: &[&str] = &["queue", "olderThan", "dryRun", "cursor"];
 
 pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    delete(Call::read(gateway, request, PARAMETERS).await?, RecordKind::Job).await
+    delete(gateway, request, RecordKind::Job).await
 }
 
 pub(crate) async fn workflows(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    delete(
-        Call::read(gateway, request, PARAMETERS).await?,
-        RecordKind::Workflow,
-    )
-    .await
+    delete(gateway, request, RecordKind::Workflow).await
 }
 
-async fn delete(call: Call, kind: RecordKind) -> Result<Response, ApiError> {
-    // A filter that is empty, or given in the body, must not widen the deletion.
-    call.query.only(PARAMETERS)?;
-    let NoFields {} = call.body()?;
-    let dry_run = call.query.text("dryRun").map_or(Some(false), boolean);
-    let dry_run = dry_run.ok_or_else(|| ApiError::bad_request("dryRun must be true or false"))?;
+async fn delete(gateway: Gateway, request: Request, kind: RecordKind) -> Result<Response, ApiError> {
+    let (call, dry_run) = params::read_bulk(gateway, request, &["queue", "olderThan"]).await?;
     let queue = params::queue_name(&call).await?;
     // A workflow that used one queue may have used others too.
     if call.caller().has_patterns() && (queue.is_none() || kind == RecordKind::Workflow) {

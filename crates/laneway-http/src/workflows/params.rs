@@ -3,13 +3,15 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use axum::extract::Request;
 use laneway_node::messages::{ErrorCode, QueueKey};
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::input::duration;
 
 use crate::error::ApiError;
+use crate::gateway::Gateway;
 use crate::names::quoted;
-use crate::queues::call::Call;
+use crate::queues::call::{Call, NoFields};
 
 /// The id in the path. A malformed one fails with the code `missing`.
 pub(super) fn id<T: FromStr>(call: &Call, missing: &'static str) -> Result<T, ApiError> {
@@ -39,6 +41,21 @@ pub(super) fn seconds(call: &Call, name: &str) -> Result<u32, ApiError> {
     duration(text, Duration::from_secs(1))
         .and_then(|seconds| u32::try_from(seconds).ok())
         .ok_or_else(|| ApiError::bad_request(format!("{name} {} is not a number of seconds", quoted(text))))
+}
+
+/// Reads a request that changes whatever its query selects, and returns whether it is a dry run.
+pub(super) async fn read_bulk(
+    gateway: Gateway,
+    request: Request,
+    filters: &[&str],
+) -> Result<(Call, bool), ApiError> {
+    let parameters = [filters, &["dryRun", "cursor"]].concat();
+    let call = Call::read(gateway, request, &parameters).await?;
+    // A filter that is empty, or given in the body, must not widen the change.
+    call.query.only(&parameters)?;
+    let NoFields {} = call.body()?;
+    let dry_run = call.query.strict_flag("dryRun")?;
+    Ok((call, dry_run))
 }
 
 /// The state that `?state=` names. `word` gives a state's form on the wire.

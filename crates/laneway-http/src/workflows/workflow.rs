@@ -12,7 +12,6 @@ use laneway_node::internal::workflows::{
     StepJob, StepRequest, When, Workflow, WorkflowId, WorkflowRequest, WorkflowStatus,
 };
 use laneway_node::messages::{ErrorCode, PageRequest};
-use laneway_wire::input::boolean;
 use laneway_wire::queues::JobMessage;
 use laneway_wire::workflows::{self as wire, JOBS_PER_REQUEST_MAX, STEPS_MAX};
 
@@ -90,9 +89,7 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
     if wait_seconds > 0 {
         authorize(&call, id).await?;
     }
-    let wants_workers = call.query.text("workers").map_or(Some(false), boolean);
-    let wants_workers =
-        wants_workers.ok_or_else(|| ApiError::bad_request("workers must be true or false"))?;
+    let wants_workers = call.query.strict_flag("workers")?;
     let mut body = view::workflow(read(&call, id, wait_seconds).await?);
     if wants_workers {
         Box::pin(explain_ready_steps(&call, id, &mut body.steps)).await?;
