@@ -1,5 +1,7 @@
 //! `laneway dev --demo`: a small shop whose producers and workers use the public API, and sometimes fail.
 
+mod tenants;
+
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,6 +14,8 @@ use laneway_client::wire::{AckStatus, ConfigureRequest, Message};
 use laneway_client::{Ack, Client, ClientError, Pop, Push, Start};
 use serde_json::{Value, from_value, json};
 use tokio::time::sleep;
+
+use self::tenants::EXPORTS;
 
 const ORDERS: &str = "demo-orders";
 const THUMBNAILS: &str = "demo-thumbnails";
@@ -43,6 +47,8 @@ enum Role {
     Warehouse,
     /// Acknowledges all that it gets from a message queue.
     Reader(&'static str),
+    /// Sends and runs the jobs of several tenants.
+    Exporter,
 }
 
 /// Runs until the runtime stops.
@@ -58,7 +64,7 @@ pub(super) async fn run(nodes: Vec<SocketAddr>) {
         }
     }
     super::say(format_args!(
-        "demo: producers and workers are running on {ORDERS}, {THUMBNAILS}, {EMAILS} and the throttled {LABELS}, with the topic {SHIPMENTS} and the schedule {DIGEST}"
+        "demo: producers and workers are running on {ORDERS}, {THUMBNAILS}, {EMAILS}, the throttled {LABELS} and the tenants of {EXPORTS}, with the topic {SHIPMENTS} and the schedule {DIGEST}"
     ));
     for role in [
         Role::Shop,
@@ -70,6 +76,7 @@ pub(super) async fn run(nodes: Vec<SocketAddr>) {
         Role::Warehouse,
         Role::Reader(LABELS),
         Role::Reader(REPORTS),
+        Role::Exporter,
     ] {
         tokio::spawn(role.play(clients.clone()));
     }
@@ -152,6 +159,7 @@ impl Role {
                 Self::Mailer => (consume(client, EMAILS).await, 500),
                 Self::Warehouse => (ship(client, round).await, 30_000),
                 Self::Reader(queue) => (consume(client, queue).await, 50),
+                Self::Exporter => (Box::pin(tenants::run(clients.clone())).await, 0),
             };
             match result {
                 Ok(()) => sleep(Duration::from_millis(pause_ms)).await,

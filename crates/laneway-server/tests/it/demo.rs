@@ -3,7 +3,7 @@
 use laneway_rig::Process;
 
 use crate::broker::{laneway, temp_dir};
-use crate::http::Http;
+use crate::http::{Http, items};
 
 #[tokio::test]
 async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
@@ -29,4 +29,28 @@ async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
         .await;
     http.until(200, r#""lastRunAt":"2"#, "GET /v1/schedules/demo-digest")
         .await;
+    http.until(
+        200,
+        r#""waitingFor":"keyRate""#,
+        "GET /v1/queues/demo-exports/groups?groupId=alder",
+    )
+    .await;
+    let retried = http
+        .until(
+            200,
+            r#""attempts":2"#,
+            "GET /v1/jobs?groupId=birch&state=succeeded",
+        )
+        .await;
+    let job = items(&retried["jobs"])
+        .iter()
+        .find(|job| job["attempts"] == 2)
+        .unwrap();
+    let path = format!("GET /v1/jobs/{}", job["id"].as_str().unwrap());
+    let job = http.until(200, "report-", &path).await;
+    let attempts: Vec<_> = items(&job["log"]["lines"])
+        .iter()
+        .map(|line| &line["attempt"])
+        .collect();
+    assert_eq!(attempts, [1, 1, 2, 2]);
 }
