@@ -5,11 +5,6 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
-    inputs:
-      release-check:
-        description: Also run the slow checks that precede a release.
-        type: boolean
-        default: false
 
 permissions:
   contents: read
@@ -22,7 +17,7 @@ jobs:
   check:
     # This image has Chromium, Python and npm. `.ci/run` installs the rest.
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.release-check && 360 || 90 }}
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -34,5 +29,3 @@ jobs:
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       # Root is for apt-get, and for the tests that cut networks and fill disks.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
-      - if: inputs.release-check
-        run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run release-check

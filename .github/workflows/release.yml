@@ -30,8 +30,11 @@ jobs:
   check:
     needs: source
     uses: ./.github/workflows/ci.yml
-    with:
-      release-check: true
+
+  # It also builds the packages for x86-64 Linux.
+  release-check:
+    needs: source
+    uses: ./.github/workflows/release-check.yml
 
   # Each platform builds on its own kind of machine, because a profile-guided build runs the broker.
   dist:
@@ -39,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
+        runner: [ubuntu-24.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 240
     steps:
@@ -88,7 +91,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [advisories, check, dist, image]
+    needs: [advisories, check, release-check, dist, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     environment: release

@@ -3,10 +3,15 @@
 //! The workspace is compiled once, in the profile `ci`, and every step runs those binaries. Tests of real
 //! clusters spend much of their time waiting, so two series of them run at once, and the steps that only
 //! compute run beside them at the lowest priority.
+//!
+//! A release also builds the packaged binary, and measures it.
 
 pub(crate) mod build;
+pub(crate) mod inputs;
 mod output;
-pub(crate) mod steps;
+pub(crate) mod passes;
+pub(crate) mod plan;
+mod steps;
 
 use std::fs;
 use std::path::Path;
@@ -16,9 +21,12 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use self::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use self::Program::{Cargo, FullTest, Inspect, Measure, Test, Xtask};
+use self::Phase::{Background, Build, Heavy, Light, Lint, Package, Quiet, Source};
+use self::Program::{Cargo, Disturb, FullTest, Inspect, Measure, Release, Test, Xtask};
+use self::inputs::Inputs;
 use self::output::{StepFailure, run_step};
+use self::passes::Part;
+use self::plan::Planned;
 use crate::broker::Broker;
 use crate::repo::{self, say};
 
@@ -27,7 +35,7 @@ const SERIES: [&[Phase]; 3] = [&[Heavy], &[Light], &[Background, Lint]];
 
 #[derive(Args, Debug)]
 pub(crate) struct CiArgs {
-    /// Only these steps, and `build` if they need it.
+    /// Only these steps, and the builds that they need.
     steps: Vec<String>,
     /// Print the steps, and run nothing.
     #[arg(long)]
@@ -42,6 +50,8 @@ pub(crate) struct CiArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// Runs first and alone, because the brokers that record a profile need a quiet machine.
+    Package,
     /// Reads source files only.
     Source,
     Build,
@@ -53,10 +63,12 @@ enum Phase {
     Background,
     /// Like `Background`, and needs no binaries.
     Lint,
+    /// Runs last and alone, because its bounds need a quiet machine.
+    Quiet,
 }
 
 /// A program and its arguments.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum Program {
     Cargo(&'static str),
     /// `cargo test` on the shared build.
@@ -67,38 +79,51 @@ enum Program {
     Xtask(&'static str),
     /// A task that reads the shared build through cargo.
     Inspect(&'static str),
-    /// A task that measures or packages, and so needs a release build instead of the shared one.
+    /// A task that makes its own release build.
+    Release(&'static str),
+    /// A task that runs the packaged binary.
     Measure(&'static str),
+    /// The same, under the faults of the shared build's `chaos`.
+    Disturb(&'static str),
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Step {
+struct Step {
     name: &'static str,
     phase: Phase,
     program: Program,
+    inputs: Inputs<'static>,
 }
 
 struct Report {
-    name: &'static str,
+    step: &'static str,
+    /// The name of the step, or of its part.
+    name: String,
     seconds: u64,
     cpu_seconds: u64,
     failure: Option<StepFailure>,
 }
 
-/// Runs the chosen steps of `task` and prints how long each took. Only a failed build stops the run early.
-pub(crate) fn run_all(task: &str, all: &[Step], args: &CiArgs) -> Result<()> {
-    let started = Instant::now();
-    let steps = chosen(all, &args.steps)?;
+/// Runs the chosen steps of `.ci/run`, which never reads the recorded passes.
+pub(crate) fn run_all(args: &CiArgs) -> Result<()> {
+    let steps = chosen(steps::CI, &args.steps)?;
     if args.list {
         steps.iter().for_each(|step| say(step.name));
         return Ok(());
     }
+    let plan = Vec::from_iter(steps.into_iter().map(|step| (step, Vec::new())));
+    run_plan("ci", &plan, args)
+}
+
+/// Prints how long each step took. Only a failed build stops the run early.
+fn run_plan(task: &str, plan: &[Planned], args: &CiArgs) -> Result<()> {
+    let started = Instant::now();
     let run = |phases: &[Phase]| -> Result<Vec<Report>> {
-        steps
-            .iter()
-            .filter(|step| phases.contains(&step.phase))
-            .map(Step::run)
-            .collect()
+        let mut reports = Vec::new();
+        for planned in plan.iter().filter(|(step, _)| phases.contains(&step.phase)) {
+            reports.extend(plan::run(planned)?);
+        }
+        Ok(reports)
     };
     let run_series = |series: &[&[Phase]]| -> Result<Vec<Report>> {
         let reports: Result<Vec<_>> = if args.serial {
@@ -114,12 +139,14 @@ pub(crate) fn run_all(task: &str, all: &[Step], args: &CiArgs) -> Result<()> {
         };
         Ok(reports?.into_iter().flatten().collect())
     };
-    let mut reports = run_series(&[&[Source], &[Build]])?;
+    let mut reports = run(&[Package])?;
+    reports.extend(run_series(&[&[Source], &[Build]])?);
     if reports
         .iter()
         .all(|report| report.name != "build" || report.failure.is_none())
     {
         reports.extend(run_series(&SERIES)?);
+        reports.extend(run(&[Quiet])?);
     }
     summarize(task, &reports, started)?;
     if args.fuzz_seconds > 0 {
@@ -138,8 +165,7 @@ fn chosen(all: &[Step], names: &[String]) -> Result<Vec<Step>> {
         );
     }
     let is_named = |step: &Step| names.is_empty() || names.iter().any(|name| name == step.name);
-    let needs_build = all.iter().any(|step| is_named(step) && step.needs_build());
-    let is_chosen = |step: &Step| is_named(step) || (needs_build && step.phase == Build);
+    let is_chosen = |step: &Step| is_named(step) || all.iter().any(|it| is_named(it) && it.needs(step));
     Ok(all.iter().copied().filter(is_chosen).collect())
 }
 
@@ -149,9 +175,10 @@ fn summarize(task: &str, reports: &[Report], started: Instant) -> Result<()> {
         if let Some(failure) = &report.failure {
             say(format_args!("=== why {} failed", report.name));
             failure.lines().for_each(say);
-            failed.push(report.name);
+            failed.push(report.step);
         }
     }
+    failed.dedup();
     say(format_args!("=== summary: {} s", started.elapsed().as_secs()));
     for report in reports {
         let word = if report.failure.is_none() { "ok" } else { "FAILED" };
@@ -170,29 +197,54 @@ fn summarize(task: &str, reports: &[Report], started: Instant) -> Result<()> {
 
 impl Step {
     const fn new(name: &'static str, phase: Phase, program: Program) -> Self {
-        Self { name, phase, program }
+        let inputs = Inputs::Without(&[]);
+        Self {
+            name,
+            phase,
+            program,
+            inputs,
+        }
+    }
+
+    /// Narrows the inputs from the whole tree.
+    const fn reading(self, inputs: Inputs<'static>) -> Self {
+        Self { inputs, ..self }
+    }
+
+    fn is_build(&self) -> bool {
+        matches!(self.name, "build" | "binary")
+    }
+
+    fn needs(&self, other: &Self) -> bool {
+        match other.name {
+            "build" => self.needs_build(),
+            "binary" => matches!(self.phase, Package | Quiet),
+            _ => false,
+        }
     }
 
     fn needs_build(&self) -> bool {
-        matches!(self.phase, Heavy | Light | Background)
+        matches!(self.phase, Heavy | Light | Background) || matches!(self.program, Disturb(_))
     }
 
-    fn run(&self) -> Result<Report> {
-        say(format_args!("=== {}", self.name));
+    fn run(&self, name: &str, parts: &[Part]) -> Result<Report> {
+        say(format_args!("=== {name}"));
         let started = Instant::now();
         let times = tempfile::NamedTempFile::new()?;
         let mut command = self.command(times.path())?;
+        command.args(parts.iter().flat_map(|part| &part.argument));
         // Without a broker, the examples in the Rust client's doc comments are only compiled.
         let start = || Broker::start("doc-examples", &build::folder().join("laneway"));
         let broker = (self.name == "test").then(start).transpose()?;
         if let Some(broker) = &broker {
             command.env("DOC_EXAMPLES_URL", &broker.url);
         }
-        let failure = run_step(self.name, &mut command).err();
+        let failure = run_step(name, &mut command).err();
         let times = fs::read_to_string(times.path())?;
         let user_and_system = times.split_whitespace().rev().take(2);
         Ok(Report {
-            name: self.name,
+            step: self.name,
+            name: name.to_owned(),
             seconds: started.elapsed().as_secs(),
             cpu_seconds: user_and_system.flat_map(str::parse::<u64>).sum(),
             failure,
@@ -223,15 +275,17 @@ impl Step {
                     command.env(laneway_rig::FULL_TESTS, "1");
                 }
             }
-            Xtask(arguments) | Inspect(arguments) | Measure(arguments) => {
-                if matches!(self.program, Measure(_)) {
-                    command.env_remove(repo::PREBUILT);
-                    if self.needs_build() {
-                        command.env(repo::PREBUILT_CHAOS, build::folder().join("chaos"));
-                    }
-                }
+            Xtask(arguments) | Inspect(arguments) | Release(arguments) | Measure(arguments)
+            | Disturb(arguments) => {
                 command.arg(std::env::current_exe().context("cannot find the xtask binary")?);
                 command.args(arguments.split(' '));
+                if matches!(self.program, Release(_) | Measure(_) | Disturb(_)) {
+                    command.env_remove(repo::PREBUILT);
+                    command.env(repo::PREBUILT_CHAOS, build::folder().join("chaos"));
+                }
+                if matches!(self.program, Measure(_) | Disturb(_)) {
+                    command.arg("--binary").arg(crate::dist::packaged_binary()?);
+                }
                 if self.needs_build() && matches!(self.program, Xtask(_)) {
                     command.env("CARGO", repo::root().join("crates/xtask/scripts/prebuilt-cargo"));
                 }
@@ -253,6 +307,8 @@ mod tests {
         };
         assert_eq!(names(steps::CI, "tidy"), ["tidy"]);
         assert_eq!(names(steps::RELEASE, "clippy"), ["clippy"]);
+        assert_eq!(names(steps::RELEASE, "flood"), ["binary", "flood"]);
+        assert_eq!(names(steps::RELEASE, "clock"), ["binary", "build", "clock"]);
         assert_eq!(names(steps::CI, "sim"), ["build", "sim"]);
         assert_eq!(names(steps::CI, "api"), ["build", "api"]);
         assert_eq!(names(steps::CI, "chaos"), ["build", "chaos"]);

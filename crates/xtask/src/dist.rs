@@ -11,6 +11,7 @@ mod system;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -20,10 +21,24 @@ use self::platform::{GLIBC_MINOR, Platform};
 use self::python::Tools;
 pub(crate) use self::python::ZIGBUILD;
 use crate::broker::scratch;
+use crate::ci::inputs::{Inputs, Tree};
 use crate::repo::{self, command, say};
 use crate::{docs, licenses};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// What the profile-guided binary is compiled from, trained with and linked by.
+pub(crate) const BINARY_INPUTS: Inputs = Inputs::Programs(
+    &["laneway-server", "laneway-bench"],
+    &[
+        "crates/xtask/src/dist/cold-functions.ld",
+        "crates/xtask/src/dist/compiler.rs",
+        "crates/xtask/src/dist/pgo.rs",
+        "crates/xtask/src/dist/platform.rs",
+    ],
+);
+
+const DURATION: &str = "This takes much longer than a debug build, which takes 6 minutes on two cores.";
 
 #[derive(Args, Debug)]
 pub(crate) struct DistArgs {
@@ -38,6 +53,9 @@ pub(crate) struct DistArgs {
     /// Package a plain release build, which is quicker to build and takes more CPU to run.
     #[arg(long)]
     no_pgo: bool,
+    /// Build only the profile-guided binary, and print its path.
+    #[arg(long, conflicts_with_all = ["check", "no_pgo", "target"])]
+    binary_only: bool,
     /// The default.
     #[arg(long, hide = true, conflicts_with = "no_pgo")]
     pgo: bool,
@@ -64,7 +82,7 @@ impl Dist {
 
 pub(crate) fn run(args: &DistArgs) -> Result<()> {
     let platform = Platform::choose(args.target.as_deref())?;
-    let prebuilt = repo::prebuilt("laneway").filter(|_| !args.pgo);
+    let prebuilt = repo::prebuilt("laneway").filter(|_| !args.pgo && !args.binary_only);
     let triple = platform.triple;
     ensure!(
         platform.native || !args.check,
@@ -79,13 +97,26 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
         command("npm").arg("--version").output().is_ok(),
         "the npm packages need npm, so install Node.js 20 or later"
     );
+    let started = Instant::now();
+    let begin = |step| {
+        say(format_args!(
+            "=== {step} (after {} s)",
+            started.elapsed().as_secs()
+        ))
+    };
+    begin("installing the tools");
     let tools = Tools::install()?;
-    docs::build()?;
+    begin("building the broker");
     let built = match &prebuilt {
         Some(binary) => binary.clone(),
-        None => build(&Compiler::portable(platform, &tools)?, args.no_pgo)?,
+        None => build(platform, &tools, args.no_pgo)?,
     };
+    if args.binary_only {
+        say(built.display());
+        return Ok(());
+    }
 
+    begin("writing the packages");
     // A prebuilt binary may be large and unoptimized, and nobody downloads it.
     let is_throwaway = args.check && prebuilt.is_some();
     let work = scratch("dist")?;
@@ -99,9 +130,10 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
     };
     fs::create_dir(&dist.out)?;
     compiler::strip_debug(&built, &dist.binary, !is_throwaway)?;
+    if args.check && !is_throwaway {
+        check::has_symbols(&dist.binary)?;
+    }
     let npm_packages = write_packages(&dist, &tools, prebuilt.is_none())?;
-    write_references(&dist)?;
-    let names = files::write_checksums(&dist.out)?;
 
     // Replacing the whole folder keeps pip from choosing a wheel of an earlier run.
     let out = repo::target_dir().join("dist");
@@ -110,27 +142,59 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
     }
     fs::rename(&dist.out, &out)?;
     dist.out = out;
+    begin("the packages are ready; building the libraries' references");
+    write_references(&dist)?;
+    let names = files::write_checksums(&dist.out)?;
     say(format_args!(
         "wrote to {}:\n  {}",
         dist.out.display(),
         names.join("\n  ")
     ));
     if args.check {
+        begin("checking the packages");
         check::run(&dist, &npm_packages.map(|name| dist.out.join(name)))?;
     }
     Ok(fs::remove_dir_all(dist.work)?)
 }
 
-fn build(compiler: &Compiler, no_pgo: bool) -> Result<PathBuf> {
-    if !no_pgo {
-        return pgo::build(compiler);
-    }
-    repo::run(&mut compiler.cargo("build"))?;
-    Ok(compiler.binary())
+/// Where the profile-guided binary of the present sources is kept, once it is built.
+pub(crate) fn packaged_binary() -> Result<PathBuf> {
+    let mut settings = Vec::from_iter(std::env::vars_os());
+    settings.retain(|(name, _)| name.to_string_lossy().starts_with("CARGO_PROFILE_RELEASE_"));
+    settings.sort();
+    let hash = Tree::read()?.hash(BINARY_INPUTS, &format!("{ZIGBUILD} {settings:?}"))?;
+    let folder = format!("packaged/{}-{hash}", platform::host_triple()?);
+    Ok(repo::target_dir().join(folder).join("laneway"))
 }
 
-/// Packs what [`docs::build`] wrote.
+fn build(platform: Platform, tools: &Tools, no_pgo: bool) -> Result<PathBuf> {
+    if no_pgo {
+        let compiler = Compiler::portable(platform, tools)?;
+        say(DURATION);
+        repo::run(&mut compiler.cargo())?;
+        return Ok(compiler.binary());
+    }
+    let kept = packaged_binary()?;
+    if !kept.exists() {
+        let compiler = Compiler::portable(platform, tools)?;
+        say(format_args!(
+            "{DURATION} It compiles twice, and --no-pgo only once."
+        ));
+        let folder = kept.parent().expect("it is in the target folder");
+        fs::create_dir_all(folder)?;
+        let partial = kept.with_extension("partial");
+        compiler::strip_debug(&pgo::build(&compiler, folder)?, &partial, true)?;
+        ensure!(
+            kept == packaged_binary()?,
+            "the broker's sources changed during its build, so run this again"
+        );
+        fs::rename(partial, &kept)?;
+    }
+    Ok(kept)
+}
+
 fn write_references(dist: &Dist) -> Result<()> {
+    docs::build()?;
     let name = format!("laneway-reference-{VERSION}");
     let folder = dist.work.join(&name);
     repo::run(command("cp").arg("-R").arg(docs::folder()).arg(&folder))?;

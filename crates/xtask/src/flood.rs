@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::Args;
 
-use crate::repo::{command, release_binary, run};
+use crate::repo::{command, output, release_binary, run};
 
 #[derive(Debug, Args)]
 pub(crate) struct FloodArgs {
@@ -20,4 +20,10 @@ pub(crate) fn run_all(FloodArgs { options }: &FloodArgs) -> Result<()> {
         flood.arg("--binary").arg(release_binary()?);
     }
     run(&mut flood)
+}
+
+pub(crate) fn part_names() -> Result<Vec<String>> {
+    let script = "import sys; sys.path.insert(0, 'chaos-tests/flood'); import main; print(*main.PARTS)";
+    let names = output(command("python3").args(["-B", "-c", script]))?;
+    Ok(names.split_whitespace().map(str::to_owned).collect())
 }

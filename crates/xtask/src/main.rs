@@ -79,7 +79,7 @@ enum Task {
     /// `target/`.
     Platforms,
     /// Builds the wheels, npm packages, archive and Debian package of one platform in `target/dist/`, and
-    /// packs the libraries' references.
+    /// packs the libraries' references. Keeps the profile-guided binary in `target/packaged/`.
     ///
     /// Needs npm, `python3` with `venv`, what `pgo` needs, and on Linux `zig` and `dpkg-deb`. See
     /// docs/install.md.
@@ -197,8 +197,10 @@ enum Task {
     /// Runs the slow checks that a release must pass besides `.ci/run`, or only those named. Takes hours on
     /// two cores.
     ///
+    /// Records each pass in `.ci/passes.txt`, and skips it until its inputs change.
+    ///
     /// Needs the git history. `.ci/run release-check` installs the tools, and then runs this task.
-    ReleaseCheck(ci::CiArgs),
+    ReleaseCheck(ci::plan::ReleaseArgs),
 }
 
 fn main() -> ExitCode {
@@ -230,8 +232,8 @@ fn main() -> ExitCode {
         Task::Walkthrough { show } => walkthrough::run_all(show),
         Task::ConfigReference => config_reference::write(),
         Task::Reference { check } => reference::run(check),
-        Task::Ci(args) => ci::run_all("ci", ci::steps::CI, &args),
-        Task::ReleaseCheck(args) => ci::run_all("release-check", ci::steps::RELEASE, &args),
+        Task::Ci(args) => ci::run_all(&args),
+        Task::ReleaseCheck(args) => ci::plan::release_check(&args),
         Task::Warnings => ci::build::deny_warnings(),
         Task::LintScripts => lint_scripts::run_all(),
     };

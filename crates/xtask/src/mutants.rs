@@ -14,6 +14,8 @@ use clap::Args;
 
 use self::patch::{Mutant, Test};
 use crate::Breach;
+use crate::ci::inputs::{Inputs, Tree};
+use crate::ci::passes::Part;
 use crate::repo::{self, cargo, say};
 
 const FOLDER: &str = "crates/xtask/mutants";
@@ -25,6 +27,9 @@ pub(crate) struct MutantsArgs {
     /// Print what each breaks and which test catches it, and run nothing.
     #[arg(long)]
     list: bool,
+    /// Record each caught mutant for the release check.
+    #[arg(long, hide = true)]
+    record: bool,
 }
 
 /// Fails unless each named test passes without its mutant and fails with it.
@@ -39,6 +44,13 @@ pub(crate) fn run_all(args: &MutantsArgs) -> Result<()> {
         }
         return Ok(());
     }
+    let recorded = if args.record {
+        parts(&Tree::read()?)?
+    } else {
+        Vec::new()
+    };
+    // The first mutant's record includes the build and the runs without mutants.
+    let (began, mut spent) = (Instant::now(), [0, 0]);
     let tree = scratch_copy()?;
     say("running the tests without mutants");
     let mut baselines = BTreeMap::new();
@@ -52,7 +64,16 @@ pub(crate) fn run_all(args: &MutantsArgs) -> Result<()> {
             .clone()
             .map_err(anyhow::Error::msg);
         let started = Instant::now();
-        match baseline.and_then(|()| catch(&tree, mutant)) {
+        let outcome = baseline.and_then(|()| catch(&tree, mutant));
+        let name = Some(&mutant.name);
+        if let Some(part) = recorded.iter().find(|part| part.argument.as_ref() == name) {
+            let now = [began.elapsed().as_secs(), children_cpu_seconds()?];
+            if outcome.is_ok() {
+                part.record([now[0] - spent[0], now[1] - spent[1]], &parts(&Tree::read()?)?)?;
+            }
+            spent = now;
+        }
+        match outcome {
             Ok(()) => say(format_args!(
                 "{}: caught in {} s",
                 mutant.name,
@@ -71,6 +92,28 @@ pub(crate) fn run_all(args: &MutantsArgs) -> Result<()> {
     ));
     ensure!(missed.is_empty(), "not caught: {}", missed.join(" "));
     Ok(())
+}
+
+/// For the release check: a mutant depends on its patch, this task, and the crates that its test compiles.
+pub(crate) fn parts(tree: &Tree) -> Result<Vec<Part>> {
+    let part = |Mutant { name, test, .. }| {
+        let package = test.target.split(' ').skip_while(|word| *word != "-p").nth(1);
+        let package = package.with_context(|| format!("the test of the mutant {name} needs `-p PACKAGE`"))?;
+        let paths = [&format!("{FOLDER}/{name}.patch"), "crates/xtask/src/mutants"];
+        Ok(Part {
+            name: format!("mutants/{name}"),
+            hash: tree.hash(Inputs::Tests(package, &paths), "")?,
+            argument: Some(name),
+        })
+    };
+    chosen(&[])?.into_iter().map(part).collect()
+}
+
+/// The user and system time of all children that have ended. Linux counts it in hundredths of a second.
+fn children_cpu_seconds() -> Result<u64> {
+    let stat = fs::read_to_string("/proc/self/stat").context("recording a mutant needs Linux")?;
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    Ok(fields.skip(13).take(2).flat_map(str::parse::<u64>).sum::<u64>() / 100)
 }
 
 /// For tidy: every patch applies, and the test that it names exists.

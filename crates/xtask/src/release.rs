@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-pub(crate) use self::upgrade::{UpgradeArgs, test_upgrade};
+pub(crate) use self::upgrade::{UpgradeArgs, check_names, test_upgrade};
 use crate::repo::{self, run};
 
 /// The commit of the previous release.
@@ -52,9 +52,16 @@ fn cargo() -> Command {
     cargo
 }
 
-/// A release's `laneway`.
+/// A release's `laneway`. It is kept apart from its build, so that a cache of `bin/` alone spares that.
 fn binary(commit: &str) -> Result<PathBuf> {
-    program(commit, "release/laneway", "--release --package laneway-server")
+    let folder = repo::target_dir().join("releases/bin").join(commit);
+    let kept = folder.join("laneway");
+    if !kept.exists() {
+        let built = program(commit, "release/laneway", "--release --package laneway-server")?;
+        fs::create_dir_all(folder)?;
+        fs::rename(built, &kept)?;
+    }
+    Ok(kept)
 }
 
 /// The path of one of a release's programs. It is built only if it is missing, because its source never

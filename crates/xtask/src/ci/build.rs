@@ -28,7 +28,10 @@ pub(super) fn set_environment(command: &mut Command) {
 }
 
 pub(crate) fn cargo_test() -> Command {
-    let mut cargo = repo::cargo();
+    test_with(repo::cargo())
+}
+
+pub(crate) fn test_with(mut cargo: Command) -> Command {
     set_environment(cargo.args(TEST.split(' ')));
     cargo
 }

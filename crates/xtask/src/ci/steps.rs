@@ -1,13 +1,47 @@
 //! What `.ci/run` and `cargo xtask release-check` run.
 
-use super::Phase::{Background, Build, Heavy, Light, Lint, Source};
-use super::Program::{Cargo, FullTest, Inspect, Measure, Test, Xtask};
+use super::Phase::{Background, Build, Heavy, Light, Lint, Package, Quiet, Source};
+use super::Program::{Cargo, Disturb, FullTest, Inspect, Measure, Release, Test, Xtask};
 use super::Step;
+use super::inputs::Inputs::{self, Programs, Without};
+use crate::dist;
 
-const BUILD: Step = Step::new("build", Build, Test("--no-run"));
+/// For steps that run the manual's examples. The pages that give figures are written last, and have none.
+const MANUAL: Inputs = Without(&[
+    "CHANGELOG.md",
+    "README.md",
+    "docs/benchmarks",
+    "docs/install.md",
+    "docs/operations.md",
+    "docs/releasing.md",
+    "docs/testing.md",
+    "docs/upgrading.md",
+    "crates/xtask/mutants/",
+]);
+const CODE: Inputs = Without(&["CHANGELOG.md", "README.md", "docs/", "crates/xtask/mutants/"]);
+/// For steps that run neither the Python nor the TypeScript library. The flood reads a table of the tests.
+const BROKER: Inputs = Programs(
+    &["laneway-server", "laneway-bench", "chaos-tests"],
+    &[
+        "cluster-config/",
+        "crates/laneway-server/tests/it/flood/",
+        "crates/xtask/scripts/",
+        "crates/xtask/src/",
+    ],
+);
+const SIMULATION: Inputs = Programs(
+    &["laneway-sim"],
+    &[
+        "crates/xtask/scripts/ci-rustc",
+        "crates/xtask/src/ci/build.rs",
+        "crates/xtask/src/sim",
+    ],
+);
+
+const BUILD: Step = Step::new("build", Build, Test("--no-run")).reading(CODE);
 
 /// What every change must pass.
-pub(crate) const CI: &[Step] = &[
+pub(super) const CI: &[Step] = &[
     Step::new("tidy", Source, Xtask("tidy")),
     Step::new("scripts", Source, Xtask("lint-scripts")),
     Step::new("licenses", Source, Xtask("licenses")),
@@ -49,36 +83,43 @@ pub(crate) const CI: &[Step] = &[
 ];
 
 /// What a release must pass besides: checks that take long, and seldom find a fault.
-pub(crate) const RELEASE: &[Step] = &[
+pub(super) const RELEASE: &[Step] = &[
+    Step::new("binary", Package, Release("dist --binary-only")).reading(dist::BINARY_INPUTS),
+    // It copies the manual into the packages, but checks nothing in it.
+    Step::new("dist", Package, Release("dist --check")).reading(CODE),
+    // It takes seconds, and the packages carry these licences.
+    Step::new("licenses", Source, Xtask("licenses")),
     BUILD,
-    Step::new("test", Heavy, FullTest("--no-fail-fast")),
-    Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")),
-    Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")),
-    Step::new("clients", Heavy, Xtask("clients --nodes 3")),
-    Step::new("celery", Heavy, Xtask("celery")),
-    Step::new("frameworks", Heavy, Xtask("frameworks")),
-    Step::new("faults", Heavy, Xtask("libraries --only faults")),
-    Step::new("rotations", Heavy, Xtask("libraries --only rotations")),
-    Step::new("workers", Heavy, Xtask("libraries --only workers")),
-    Step::new("upgrade", Heavy, Xtask("upgrade")),
-    Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")),
+    Step::new("test", Heavy, FullTest("--no-fail-fast")).reading(MANUAL),
+    Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(CODE),
+    Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(CODE),
+    Step::new("clients", Heavy, Xtask("clients --nodes 3")).reading(CODE),
+    Step::new("celery", Heavy, Xtask("celery")).reading(MANUAL),
+    Step::new("frameworks", Heavy, Xtask("frameworks")).reading(MANUAL),
+    Step::new("faults", Heavy, Xtask("libraries --only faults")).reading(CODE),
+    Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(CODE),
+    Step::new("workers", Heavy, Xtask("libraries --only workers")).reading(CODE),
+    Step::new("upgrade", Heavy, Xtask("upgrade")).reading(CODE),
+    Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")).reading(BROKER),
     Step::new(
         "exactly-once",
         Heavy,
         Xtask("bench exactly-once --jobs 3000 --kills 9"),
-    ),
-    Step::new("scale", Heavy, Xtask("chaos scale")),
-    Step::new("backup", Heavy, Xtask("chaos backup")),
-    Step::new("monitoring", Light, Xtask("monitoring")),
-    Step::new("sleeping", Heavy, Xtask("chaos sleeping")),
-    Step::new("ageing", Light, Xtask("chaos ageing")),
+    )
+    .reading(CODE),
+    Step::new("scale", Heavy, Xtask("chaos scale")).reading(BROKER),
+    Step::new("backup", Heavy, Xtask("chaos backup")).reading(BROKER),
+    Step::new("monitoring", Light, Xtask("monitoring")).reading(CODE),
+    Step::new("sleeping", Heavy, Xtask("chaos sleeping")).reading(BROKER),
+    Step::new("ageing", Light, Xtask("chaos ageing")).reading(CODE),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new(
         "default-features",
         Lint,
         Cargo("check --profile ci --package laneway-server"),
-    ),
-    Step::new("platforms", Lint, Xtask("platforms")),
+    )
+    .reading(BROKER),
+    Step::new("platforms", Lint, Xtask("platforms")).reading(CODE),
     // With 100 seeds, it also fails if some kind of fault never occurred.
     simulation("sim", "sim 100 --seed 1 --seconds 30"),
     simulation(
@@ -110,21 +151,21 @@ pub(crate) const RELEASE: &[Step] = &[
         "clippy",
         Lint,
         Cargo("clippy --profile ci --workspace --all-targets --all-features -- -D warnings"),
-    ),
-    Step::new("instructions", Lint, Measure("bench instructions --check")),
-    Step::new("flood", Lint, Measure("flood")),
-    Step::new("mutants", Lint, Xtask("mutants")),
-    // These two are late, because their bounds need a quiet machine.
-    Step::new("clock", Background, Measure("chaos clock")),
+    )
+    .reading(CODE),
+    // Each mutant has its own inputs.
+    Step::new("mutants", Lint, Xtask("mutants --record")),
+    Step::new("instructions", Quiet, Measure("bench instructions --check")).reading(BROKER),
+    Step::new("flood", Quiet, Measure("flood")).reading(BROKER),
+    Step::new("clock", Quiet, Disturb("chaos clock")).reading(BROKER),
     Step::new(
         "failover",
-        Background,
-        Measure("bench failover --haproxy haproxy --node 1 --fault freeze,cut-link,deaf,disk-hang"),
-    ),
-    // Last, because the brokers that record its profile need a quiet machine.
-    Step::new("dist", Lint, Measure("dist --check")),
+        Quiet,
+        Disturb("bench failover --haproxy haproxy --node 1 --fault freeze,cut-link,deaf,disk-hang"),
+    )
+    .reading(CODE),
 ];
 
 const fn simulation(name: &'static str, task: &'static str) -> Step {
-    Step::new(name, Background, Xtask(task))
+    Step::new(name, Background, Xtask(task)).reading(SIMULATION)
 }

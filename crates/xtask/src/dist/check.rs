@@ -33,6 +33,16 @@ pub(super) fn run(dist: &Dist, npm_packages: &[PathBuf]) -> Result<()> {
     repo::run(repo::cargo().args(["package", "--quiet", "--locked", "--allow-dirty", "--no-verify"]))
 }
 
+/// Without symbols, a backtrace or a profile names no function.
+pub(super) fn has_symbols(binary: &Path) -> Result<()> {
+    let symbols = repo::output(command("nm").arg(binary))?;
+    ensure!(
+        symbols.contains("laneway_node"),
+        "the packaged binary has no symbols"
+    );
+    Ok(())
+}
+
 fn check_system_packages(dist: &Dist) -> Result<()> {
     let root = dist.work.join("unpacked");
     fs::create_dir_all(&root)?;

@@ -47,22 +47,25 @@ impl Compiler {
         self.zigbuild.is_some()
     }
 
-    /// A release build of the broker with cargo's `build` or `rustc`, which writes [`Self::binary`].
-    pub(super) fn cargo(&self, subcommand: &str) -> Command {
+    /// A release build of the broker which writes [`Self::binary`]. Further arguments go to rustc, for
+    /// the binary alone.
+    pub(super) fn cargo(&self) -> Command {
         let mut cargo = self.zigbuild.as_ref().map_or_else(repo::cargo, command);
         // Selecting only this package keeps out the features that tests need.
-        cargo.args([subcommand, "--release", "--locked", "--package", "laneway-server"]);
+        cargo.args(["rustc", "--release", "--locked", "--package", "laneway-server"]);
         // Naming the target keeps RUSTFLAGS away from build scripts and macros, whose counts would join a
         // profile.
         cargo.arg("--target");
         if self.uses_zig() {
             cargo.arg(format!("{}.2.{GLIBC_MINOR}", self.triple));
-            // When asked to strip debug information, zig also strips the symbols that backtraces need.
-            cargo.env("CARGO_PROFILE_RELEASE_STRIP", "none");
         } else {
             cargo.arg(&self.triple);
             cargo.env("MACOSX_DEPLOYMENT_TARGET", MACOS_VERSION);
         }
+        cargo.args(["--bin", "laneway", "--"]);
+        // When asked to strip debug information, zig also strips the symbols that backtraces need. The
+        // profile's `strip` would not do, because cargo resets it for a package with settings of its own.
+        cargo.args(self.uses_zig().then_some("-Cstrip=none"));
         cargo
     }
 

@@ -7,24 +7,40 @@ use anyhow::{Context, Result};
 
 use super::compiler::{Compiler, toolchain_tool};
 use crate::broker;
-use crate::repo::{self, command};
+use crate::repo::{self, command, say};
 
 /// The flags of `.cargo/config.toml` for Linux, which cargo ignores when a variable gives others.
 const DIRECT_CALLS: [&str; 2] = ["-Crelro-level=partial", "-Clink-arg=-Wl,-z,now"];
 
 /// Builds the optimized binary for this machine, without zig, and copies it to `out`.
 pub(crate) fn write(out: &Path) -> Result<()> {
-    let copied = fs::copy(build(&Compiler::host()?)?, out);
+    let work = broker::scratch("pgo")?;
+    let copied = fs::copy(build(&Compiler::host()?, &work)?, out);
+    fs::remove_dir_all(work)?;
     copied
         .map(drop)
         .with_context(|| format!("cannot write {}", out.display()))
 }
 
-/// Returns the optimized binary.
-pub(super) fn build(compiler: &Compiler) -> Result<PathBuf> {
+/// Returns the optimized binary. The profile stays in `work`, where an interrupted build finds it again.
+pub(super) fn build(compiler: &Compiler, work: &Path) -> Result<PathBuf> {
+    let profile = work.join("laneway.profdata");
+    if !profile.exists() {
+        record_profile(compiler, &profile)?;
+    }
+    say("=== compiling the broker with its profile");
+    // Setting LTO in a cargo profile would rename the functions, unless the slow instrumented build had it
+    // too.
+    let profile_use = format!("-Cprofile-use={}", profile.display());
+    let mut link_flags = vec!["-Clto=thin".to_owned()];
+    link_flags.extend(cold_functions_flag(compiler));
+    build_with(compiler, &[&profile_use, "-Cembed-bitcode=yes"], &link_flags)
+}
+
+fn record_profile(compiler: &Compiler, profile: &Path) -> Result<()> {
     let profdata = find_profdata()?;
-    let work = broker::scratch("pgo")?;
-    let (counts, profile) = (work.join("counts"), work.join("laneway.profdata"));
+    let work = broker::scratch("profile")?;
+    let (counts, merged) = (work.join("counts"), work.join("merged"));
 
     let mut flags = vec!["-Cprofile-generate"];
     if compiler.uses_zig() {
@@ -32,22 +48,17 @@ pub(super) fn build(compiler: &Compiler) -> Result<PathBuf> {
         // fits.
         flags.push("-Clinker=cc");
     }
+    say("=== compiling an instrumented broker");
     let instrumented = build_with(compiler, &flags, &[])?;
+    say("=== recording its profile");
     train(&instrumented, &counts)?;
     repo::run(
         command(&profdata)
             .args(["merge", "--output"])
-            .args([&profile, &counts]),
+            .args([&merged, &counts]),
     )?;
-
-    // Setting LTO in a cargo profile would rename the functions, unless the slow instrumented build had it
-    // too.
-    let profile_use = format!("-Cprofile-use={}", profile.display());
-    let mut link_flags = vec!["-Clto=thin".to_owned()];
-    link_flags.extend(cold_functions_flag(compiler));
-    let optimized = build_with(compiler, &[&profile_use, "-Cembed-bitcode=yes"], &link_flags)?;
-    fs::remove_dir_all(work)?;
-    Ok(optimized)
+    fs::rename(merged, profile)?;
+    Ok(fs::remove_dir_all(work)?)
 }
 
 /// Puts cold functions on pages of their own, which then stay out of memory. Apple's linker has no such flag.
@@ -87,11 +98,11 @@ fn build_with(compiler: &Compiler, flags: &[&str], link_flags: &[String]) -> Res
     if cfg!(target_os = "linux") {
         flags.extend(DIRECT_CALLS);
     }
-    let mut build = compiler.cargo("rustc");
+    let mut build = compiler.cargo();
     build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
     // LTO optimizes all crates at the binary's level, which the release profile lowers. A profile fits only
     // its own level.
-    build.args(["--bin", "laneway", "--", "-Copt-level=3"]);
+    build.arg("-Copt-level=3");
     repo::run(build.args(link_flags))?;
     Ok(compiler.binary())
 }

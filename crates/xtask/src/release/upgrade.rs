@@ -154,6 +154,16 @@ enum Check {
     Oldest,
 }
 
+impl Check {
+    fn name(&self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+pub(crate) fn check_names() -> Vec<String> {
+    Check::value_variants().iter().map(Check::name).collect()
+}
+
 /// Runs every chosen check, also after one has failed.
 pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
     let newer = repo::release_binary()?;
@@ -168,7 +178,7 @@ pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
         if !args.only.is_empty() && !args.only.contains(&check) {
             continue;
         }
-        let (name, started) = (format!("{check:?}").to_lowercase(), Instant::now());
+        let (name, started) = (check.name(), Instant::now());
         if matches!(check, Check::Ctl | Check::Mixed) && !release::is_previous(&older()?)? {
             say(format_args!(
                 "=== {name} is left out: it needs a binary of {PREVIOUS_VERSION}"

@@ -10,6 +10,7 @@ use anyhow::Result;
 
 use super::failures;
 use crate::broker::scratch;
+use crate::ci::build;
 use crate::libraries::packages::{AGENTS, PYTHON, TYPESCRIPT, install_python, npm, pytest, python_module};
 use crate::libraries::without_settings;
 use crate::release;
@@ -69,7 +70,7 @@ pub(super) fn typescript(binary: &Path) -> Result<Vec<String>> {
     Ok(failed)
 }
 
-/// These tests link the broker, so they use the workspace's debug build.
+/// These tests link the broker, so they use the shared build if there is one, or else the debug build.
 pub(super) fn rust() -> Result<Vec<String>> {
     let folder = release::source()?.join(RUST_TESTS);
     let files = file_names(&folder, |name| {
@@ -79,15 +80,13 @@ pub(super) fn rust() -> Result<Vec<String>> {
     let modules = folder.join("modules.in");
     fs::write(&modules, files.iter().filter_map(declare).collect::<String>())?;
     let mut cargo = release::cargo();
+    if build::is_ready() {
+        cargo = build::test_with(cargo);
+    } else {
+        cargo.args(["test", "--package", "laneway-server"]);
+    }
     cargo
-        .args([
-            "test",
-            "--package",
-            "laneway-server",
-            "--test",
-            "previous_release",
-            RUST_PREFIX,
-        ])
+        .args(["--test", "previous_release", RUST_PREFIX])
         .env("PREVIOUS_RELEASE_MODULES", modules);
     failures::run(&mut cargo, &failures::CARGO)
 }
