@@ -13,11 +13,13 @@ from pathlib import Path
 
 import commands
 import routes
-from markup import Page, table
+from markup import Page, table, undescribed
 from schemas import Json
 
 FOLDER = Path(__file__).resolve().parents[4] / "docs/reference"
 START_SECONDS_MAX = 120
+# Lower this when descriptions are added, and never raise it.
+UNDESCRIBED_MAX = 220
 
 ELSEWHERE = """\
 These pages list every route and command. Other pages have the [libraries' options](../clients.md#options),
@@ -87,6 +89,14 @@ def main() -> None:
             (FOLDER / name).unlink()
     if stale and args.check:
         sys.exit("docs/reference/ is out of date: run `cargo xtask reference`")
+    count = len(undescribed)
+    if count < UNDESCRIBED_MAX:
+        print(f"lower UNDESCRIBED_MAX in {__file__} to {count}")
+    elif count > UNDESCRIBED_MAX and args.check:
+        sys.exit(
+            f"{count} descriptions are empty, and at most {UNDESCRIBED_MAX} may be: "
+            "give each new field, value and flag a doc comment"
+        )
 
 
 if __name__ == "__main__":
