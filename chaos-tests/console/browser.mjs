@@ -51,12 +51,12 @@ export class Tab {
   }
 
   /**
-   * Opens the overview, and counts the clicks that the page gets during `run`.
+   * Goes to the overview, and counts the clicks that the page gets during `run`. Opening a URL loses the count, which fails.
    * @param {() => Promise<void>} run
    */
   async withinThreeClicks(run) {
-    await this.open('overview');
-    await this.page.evaluate('window.clicks = 0; addEventListener("click", () => clicks++, true)');
+    await this.click('link', 'Overview');
+    await this.page.evaluate('if (!("clicks" in window)) addEventListener("click", () => clicks++, true); window.clicks = 0');
     await run();
     const clicks = await this.page.evaluate('clicks');
     assert.ok(clicks >= 1 && clicks <= 3, `${clicks} clicks`);
@@ -128,9 +128,14 @@ export class Tab {
     await this.loaded();
   }
 
+  /** @param {string} name It is saved if SCREENSHOTS is a directory. */
+  async screenshot(name) {
+    if (process.env.SCREENSHOTS) await this.page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true, caret: 'initial' });
+  }
+
   /**
    * Checks accessibility and overflow on a phone in the dark theme, and on a desktop in the light one.
-   * @param {string} name Names the screenshots, which are saved if SCREENSHOTS is a directory.
+   * @param {string} name Names the screenshots.
    */
   async audit(name) {
     const { page } = this;
@@ -140,7 +145,7 @@ export class Tab {
     for (const viewport of [PHONE, DESKTOP]) {
       await page.setViewportSize(viewport);
       await page.emulateMedia({ colorScheme: viewport === PHONE ? 'dark' : 'light' });
-      if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}-${viewport.width}.png`), fullPage: true, caret: 'initial' });
+      await this.screenshot(`${name}-${viewport.width}`);
       /** @type {{id: string, impact: string, nodes: {html: string}[]}[]} */
       const violations = await page.evaluate('axe.run({ resultTypes: ["violations"], preload: false }).then((result) => result.violations)');
       for (const { id, impact, nodes } of violations) {

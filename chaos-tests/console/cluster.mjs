@@ -61,7 +61,7 @@ export class Cluster {
     const members = this.addresses.map(({ peer }, index) => `[[nodes]]\nnode = ${index + 1}\npeer = "${peer}"\n`);
     writeFileSync(file('cluster.toml'), `name = "console"\npartitions = 4\n${members.join('')}`);
     writeFileSync(file('master.key'), randomBytes(32).toString('hex'), { mode: 0o600 });
-    const log = openSync(file('log'), 'a');
+    this.binary = binary;
     this.processes = this.addresses.map(({ http, tyo }, index) => {
       const settings = `node = ${index + 1}
         data_dir = "${index + 1}"
@@ -73,13 +73,27 @@ export class Cluster {
         webhooks.allow = ["127.0.0.1"]
         limits.leader_wait_ms = "30s"`;
       writeFileSync(file(`${index + 1}.toml`), settings);
-      return spawn(binary, ['serve', '--config', file(`${index + 1}.toml`)], { stdio: ['ignore', log, log] });
+      return this.spawn(index);
     });
     for (const { http } of this.addresses) await until(async () => (await fetch(`http://${http}/readyz`)).ok);
     this.url = `http://${this.addresses[0].http}`;
-    this.binary = binary;
     this.token = await until(() => this.ctl('keys', 'create', 'ops', '--role', 'admin'));
     return this;
+  }
+
+  /** @param {number} index */
+  spawn(index) {
+    const log = openSync(join(this.directory, 'log'), 'a');
+    return spawn(this.binary, ['serve', '--config', join(this.directory, `${index + 1}.toml`)], { stdio: ['ignore', log, log] });
+  }
+
+  /** @param {number} index */
+  async restart(index) {
+    const old = this.processes[index];
+    old.kill('SIGTERM');
+    await until(() => old.exitCode !== null);
+    this.processes[index] = this.spawn(index);
+    await until(async () => (await fetch(`http://${this.addresses[index].http}/readyz`)).ok);
   }
 
   /** @param {string[]} words */

@@ -45,24 +45,6 @@ export async function jobs(cluster, tab) {
     assert.deepEqual((await cluster.api('/api/v1/resources/group-rates')).rates, []);
   });
 
-  await tab.scenario('a tenant is found, limited, paused, purged and resumed', async () => {
-    const groups = async () => (await cluster.api('/v1/queues/exports/groups')).groups;
-    await cluster.api('/v1/queues', { name: 'exports', fairGroups: true });
-    await cluster.api('/v1/queues/exports/messages', { messages: ['a', 'b'].map((body) => ({ body, groupId: MARKUP })) });
-    await tab.open('queue?queue=exports&tab=tenants');
-    await tab.confirm('Set limit', MARKUP, { 'Most in flight': '3' });
-    await tab.confirm('Pause tenant', MARKUP, { Seconds: '3600' });
-    await tab.sees('At most 3 in flight');
-    await tab.audit('tenants');
-    await tab.click('link', 'Overview');
-    await tab.page.getByRole('link', { name: 'Tenant paused' }).click();
-    await tab.confirm('Purge waiting', 'Delete 2 waiting messages');
-    await tab.click('button', 'Resume tenant');
-    const [tenant, ...others] = await groups();
-    assert.deepEqual([tenant.waiting, tenant.paused, others], [0, false, []]);
-    await cluster.api('/v1/queues/exports', undefined, 'DELETE');
-  });
-
   await tab.scenario('a backlog says that it has no worker, until one is listed', async () => {
     await cluster.api('/v1/queues', { name: 'thumbnails' });
     await cluster.api('/v1/queues/thumbnails/messages', { messages: [{ body: 'a' }, { body: 'b' }] });

@@ -85,30 +85,6 @@ export async function namedJobs(cluster, tab) {
     await tab.sees('A later attempt succeeded');
   });
 
-  await tab.scenario('the jobs that match are run now, replayed and cancelled', async () => {
-    const failAll = async () => {
-      for (let count = 0; count < 2; count++) await cluster.api(`${path}/nack`, { receipts: [{ receipt: await receive(), delay: 3600, error: `no disk ${MARKUP}` }] });
-    };
-    for (let count = 0; count < 2; count++) await send('export', { maxAttempts: 2 });
-    await failAll();
-    await tab.open('jobs');
-    await page.getByLabel('Error contains').fill(`DISK ${MARKUP}`);
-    await until(async () => String(await listed()) === 'export,export');
-    await tab.confirm('Run all now', 'End the backoff of 2 jobs');
-    await failAll();
-    await until(async () => (await cluster.api('/v1/job-actions/replay?name=export&dryRun=true', {})).matched === 2);
-    await cluster.api(path, { paused: true }, 'PATCH');
-    await tab.confirm('Replay all', 'Replay 2 jobs');
-    await tab.sees('Its queue is paused');
-    await tab.click('button', 'Cancel all');
-    await tab.sees('Cancel 2 jobs', 'dialog');
-    await tab.audit('cancel-jobs');
-    assert.equal(await page.locator('#injected, [onerror]').count(), 0);
-    await tab.submit();
-    await tab.sees('Cancelled 2 of 2', 'body');
-    await cluster.api(path, { paused: false }, 'PATCH');
-  });
-
   await tab.scenario('why this workflow waits', async () => {
     const step = (/** @type {string} */ name, /** @type {string[]} */ ...after) => ({ name, after, jobs: [{ queue: 'mail', body: '{}', attributes: { job: name } }] });
     await cluster.api('/v1/workflows', { key: 'order-7', steps: [step('archive', 'invoice', 'notify'), step('notify', 'invoice'), step('invoice')] });

@@ -4,11 +4,11 @@ import assert from 'node:assert/strict';
 
 import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
-import { badDeploy } from './deploy.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
 import { jobs } from './jobs.mjs';
 import { lookup } from './lookup.mjs';
 import { namedJobs } from './named-jobs.mjs';
+import { night } from './night.mjs';
 import { outages } from './outages.mjs';
 import { stateStore } from './state.mjs';
 import { collect, laneWorker, messageWorker, realmWorker } from './workers.mjs';
@@ -151,7 +151,7 @@ await jobs(cluster, tab);
 await lookup(cluster, tab);
 await workflows(cluster, tab);
 await namedJobs(cluster, tab);
-await badDeploy(cluster, tab);
+await night(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {
   await tab.open('queue?kind=realm&queue=default');

@@ -68,21 +68,6 @@ export async function workflows(cluster, tab) {
     assert.equal((await cluster.api(`/v1/workflows/${id}`)).state, 'cancelled');
   });
 
-  await tab.scenario('a sleeping job is woken with a value', async () => {
-    const { messages } = await cluster.api(`${path}/messages`, { messages: [{ body: 'approve', keep: 3600 }] });
-    await cluster.api(`${path}/sleep`, { receipts: [{ receipt: (await receive()).receipt, delay: '3d' }] });
-    await find(messages[0].jobId);
-    await tab.sees('It sleeps');
-    await tab.page.getByRole('button', { name: 'Wake job' }).click();
-    const dialog = tab.page.getByRole('dialog');
-    await dialog.getByLabel('Signal').fill('"yes"');
-    await dialog.getByRole('button', { name: 'Wake job' }).click();
-    await tab.sees('Ready');
-    const { job, receipt } = await receive();
-    assert.equal(job.signal, 'yes');
-    await cluster.api(`${path}/ack`, { receipts: [receipt] });
-  });
-
   await tab.scenario('the search box finds a job, which shows its progress and result, or is cancelled', async () => {
     const send = async () => (await cluster.api(`${path}/messages`, { messages: [{ body: 'd.png', keep: 3600 }] })).messages[0].jobId;
     const done = await send();
