@@ -5,6 +5,8 @@ import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { promisify } from 'node:util';
 
+import ts from 'typescript';
+
 import { connect, contents, isDrained, url } from './support.mjs';
 
 const node = (...args) =>
@@ -27,6 +29,19 @@ test("the manual's tests pass", async () => {
     const { stdout } = await node('--test-reporter=tap', '--input-type=module', '--eval', program);
     assert.match(stdout, /^# pass 1$/m);
   }
+});
+
+test('the page on tenants sets turns and limits, and starts a workflow', async (t) => {
+  const printed = [];
+  for (const [, program] of readFileSync('../../../docs/tenants.md', 'utf8').matchAll(/^```ts\n(.*?)^```/gms)) {
+    const script = ts.transpile(program, { target: ts.ScriptTarget.ES2022, module: ts.ModuleKind.ES2022 });
+    printed.push((await node('--input-type=module', '--eval', script)).stdout);
+  }
+  assert.deepEqual(printed, ['', 'acme\n']);
+  const { fairGroups, limits } = await connect(t).messageQueue('exports').info();
+  assert.deepEqual([fairGroups, limits], [true, { perKey: { maxInFlight: 2 } }]);
+  const { groups } = await (await fetch(`${url}/v1/queues/exports/groups?groupId=acme`)).json();
+  assert.deepEqual([groups[0].waiting, groups[0].limit.maxInFlight, groups[0].limit.rate.count], [3, 10, 100]);
 });
 
 test('orders', async () => {
