@@ -393,7 +393,9 @@ impl Retries {
 
     async fn wait(&mut self, cluster: &Cluster, error: &LanewayError) {
         tracing::warn!(%error, "request failed and will be retried");
-        let pause = if error.is_node_failure() {
+        let pause = if error.is_moved() {
+            Duration::ZERO
+        } else if error.is_node_failure() {
             self.pause_after_node_failure(&cluster.health)
         } else {
             self.backoff.next_pause()

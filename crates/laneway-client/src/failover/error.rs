@@ -4,6 +4,7 @@ use laneway_wire::archive::codes;
 use laneway_wire::queues::ErrorDetail;
 
 use super::health::blames_node;
+use super::one_address::MOVED;
 use crate::{ClientError, Refusal};
 
 /// Why a send, a worker, a transaction or a [`Cluster::request`](crate::Cluster::request) failed.
@@ -65,6 +66,11 @@ impl LanewayError {
     /// Whether the node responded that it takes no writes.
     pub(super) fn is_node_degraded(&self) -> bool {
         self.is_disk_full() || is_other_site(&self.code)
+    }
+
+    /// Whether the client gave up a late attempt behind its only address.
+    pub(super) fn is_moved(&self) -> bool {
+        self.status.is_none() && self.message.ends_with(MOVED)
     }
 
     /// Whether it marks its node down.

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::one_address::{OneAddress, RequestKey};
+use super::one_address::{MOVED, OneAddress, RequestKey};
 use crate::transport::Answer;
 use crate::{Client, ClientError};
 
@@ -247,11 +247,16 @@ impl Tracker {
             let started = Instant::now();
             return tokio::select! {
                 biased;
-                result = exchange => result.inspect(|_| self.health.one_address.on_response(key, started)),
+                result = exchange => {
+                    if result.is_ok() && wait.is_zero() {
+                        self.health.one_address.on_response(key, started.elapsed());
+                    }
+                    result
+                }
                 () = Box::pin(self.health.one_address.until_stuck(only, wait, key)), if self.may_abort => {
                     Err(ClientError::NoAnswer {
                         url: only.base().to_owned(),
-                        reason: "a node of the cluster has stopped responding".to_owned(),
+                        reason: MOVED.to_owned(),
                     })
                 }
             };

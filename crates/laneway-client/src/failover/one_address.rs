@@ -14,12 +14,18 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use self::lateness::{LATE, Lateness};
+use self::lateness::{LATE, Lateness, REPEAT_LATE};
 use crate::Client;
 
 /// A probe may reach the silent node too, so the next one does not wait for it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For this long after a report, a late request is repeated without waiting for its probe.
+const REPORT_VALID: Duration = Duration::from_secs(1);
+
+/// The reason in the error of a request that is to be repeated.
+pub(super) const MOVED: &str = "a node of the cluster has stopped responding";
 
 /// When a long poll or a first request is late. Also the interval of the probes for long polls.
 pub(super) const LONG_POLL_LATE: Duration = Duration::from_secs(1);
@@ -42,8 +48,10 @@ struct State {
     has_response: bool,
     /// Whether the latest report was of a node that may be gone for good.
     is_absent: bool,
+    reported_at: Option<Instant>,
     hung_at: Option<Instant>,
     slow_at: Option<Instant>,
+    last_response: Duration,
     lateness: Lateness,
 }
 
@@ -53,28 +61,23 @@ impl OneAddress {
     pub(super) async fn until_stuck(self: &Arc<Self>, client: &Client, wait: Duration, key: RequestKey<'_>) {
         let is_long_poll = !wait.is_zero();
         let started = Instant::now();
-        let is_first = client.connections.is_cluster().is_none();
-        sleep(if is_long_poll || is_first {
-            LONG_POLL_LATE
-        } else {
-            LATE
-        })
-        .await;
-        let mut limit = LATE;
-        if !is_long_poll && self.keeps_lateness() {
-            let key = key();
-            limit = self.state().lateness.limit(key);
+        if is_long_poll || client.connections.is_cluster().is_none() {
+            sleep(LONG_POLL_LATE).await;
+        }
+        if !is_long_poll {
             // Earlier probes would use up a balancer's turns, and lead the repeat to the same node.
-            sleep(limit.saturating_sub(started.elapsed())).await;
+            self.until_late(started, key).await;
         }
         while client.connections.is_cluster() != Some(false) {
             let reported = self.silence_reported.notified();
             self.probe_if_due(client, is_long_poll);
-            if timeout(PROBE_INTERVAL, reported).await.is_err() {
+            let reported_at = self.state().reported_at;
+            let is_known = !is_long_poll && reported_at.is_some_and(|at| at.elapsed() < REPORT_VALID);
+            if !is_known && timeout(PROBE_INTERVAL, reported).await.is_err() {
                 continue;
             }
             if !is_long_poll {
-                return self.on_move(key(), limit);
+                return self.on_move(key());
             }
             if self.try_move_poll(started.elapsed().saturating_sub(wait)) {
                 return;
@@ -83,28 +86,46 @@ impl OneAddress {
         std::future::pending::<()>().await;
     }
 
-    pub(super) fn on_response(&self, key: RequestKey<'_>, started: Instant) {
-        let state = self.state();
-        if state.lateness.expects_repeats() && is_recent(state.slow_at) {
-            drop(state);
-            let key = key();
-            self.state().lateness.on_response(key, started.elapsed());
+    /// It looks at the limit again and again, because other requests' responses lower it.
+    async fn until_late(&self, started: Instant, key: RequestKey<'_>) {
+        let mut hash = None;
+        let mut limit = REPEAT_LATE;
+        loop {
+            sleep(limit.saturating_sub(started.elapsed()).min(REPEAT_LATE)).await;
+            limit = LATE;
+            if is_recent(self.state().slow_at) {
+                let hash = *hash.get_or_insert_with(key);
+                limit = self.state().lateness.limit(hash);
+            }
+            if started.elapsed() >= limit {
+                return;
+            }
         }
     }
 
-    /// What repeats have shown holds for as long as requests are slow.
-    fn keeps_lateness(&self) -> bool {
+    /// Takes the response to a request that is no long poll.
+    pub(super) fn on_response(&self, key: RequestKey<'_>, took: Duration) {
         let mut state = self.state();
-        state.slow_at = is_recent(state.slow_at).then(Instant::now);
-        state.slow_at.is_some()
+        state.last_response = took;
+        if !is_recent(state.slow_at) {
+            return;
+        }
+        // What repeats have shown holds for as long as requests are slow.
+        if took >= LATE {
+            state.slow_at = Some(Instant::now());
+        }
+        let expects_repeats = state.lateness.expects_repeats();
+        drop(state);
+        let hash = expects_repeats.then(key);
+        self.state().lateness.on_response(hash, took);
     }
 
-    fn on_move(&self, key: u64, limit: Duration) {
+    fn on_move(&self, key: u64) {
         let mut state = self.state();
         if !is_recent(state.slow_at.replace(Instant::now())) {
-            state.lateness = Lateness::default();
+            state.lateness = Lateness::new(state.last_response);
         }
-        state.lateness.on_move(key, limit);
+        state.lateness.on_move(key);
     }
 
     /// A node that is gone for good must not restart long polls for ever.
@@ -151,6 +172,7 @@ impl OneAddress {
         state.has_response = true;
         if let Some(report) = header.filter(|value| value == SILENT_NODE || value == ABSENT_NODE) {
             state.is_absent = report == ABSENT_NODE;
+            state.reported_at = Some(Instant::now());
             self.silence_reported.notify_waiters();
         }
     }

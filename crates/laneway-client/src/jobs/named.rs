@@ -140,7 +140,8 @@ impl<A: Serialize, R> NamedJob<A, R> {
         let message = options(self.message(arguments)?);
         let producer = self.producer.get_or_init(|| self.queue.producer());
         let (producer, queue) = (producer.clone(), self.queue.clone());
-        let send = |message: NewMessage| async move {
+        let send = |mut message: NewMessage| async move {
+            message.creates_queue = true;
             let send = || async { producer.buffer(message.clone()).await?.await };
             queue.cluster.creating_queues([queue.name()].into(), send).await
         };

@@ -141,6 +141,6 @@ impl Cluster {
     }
 }
 
-fn is_missing(error: &LanewayError) -> bool {
+pub(crate) fn is_missing(error: &LanewayError) -> bool {
     error.may_be_missing("queue_not_found")
 }

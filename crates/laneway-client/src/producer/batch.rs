@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::{NewMessage, SendMessage, Sent};
 use crate::failover::unique_id;
 use crate::handle::Kind;
+use crate::jobs::queue::is_missing;
 use crate::{Client, LanewayError, Queue};
 
 const PUSH_MESSAGES_MAX: usize = 1_000;
@@ -104,8 +105,9 @@ impl Batch {
     }
 
     /// Retries until every message has its result. A rejected batch is halved until the message at fault is
-    /// alone.
+    /// alone, or at a quota until the deadline.
     pub(super) async fn recover(self, error: LanewayError) {
+        let mut may_create = self.items.iter().any(|item| item.message.creates_queue);
         let mut pending = vec![(self, Some(error))];
         while let Some((mut batch, failed)) = pending.pop() {
             let deadline = batch.items.iter().map(|item| item.deadline).max();
@@ -116,14 +118,22 @@ impl Batch {
             };
             let result = batch.queue.cluster.retry(failed, deadline, request).await;
             let is_repeat = attempts.into_inner() > 1;
+            let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
             match result {
                 // A limit can also reject the repeat of a message that an earlier attempt stored.
                 Ok(results) => batch.finish(results.into_iter().map(|result| match result {
                     Err(error) if is_repeat && error.is_transient() => Err(error.maybe_done()),
                     result => result,
                 })),
+                // The earlier attempt may yet reach the new queue, so the repeat must keep its id.
+                Err(error) if may_create && error.outcome_unknown() && is_missing(&error) => {
+                    may_create = false;
+                    drop(Box::pin(batch.queue.create_if_missing(deadline)).await);
+                    pending.push((batch, Some(error.transient())));
+                }
                 Err(error)
                     if may_blame_one_message(&error)
+                        && !(is_late && error.is_full())
                         && batch.items.len() > 1
                         && batch.decided().is_empty() =>
                 {

@@ -23,6 +23,8 @@ pub struct NewMessage {
     pub(super) dedup_id: Option<String>,
     attributes: Attributes,
     controls: Controls,
+    /// Whether it comes from a named job's send, which creates a missing queue.
+    pub(crate) creates_queue: bool,
 }
 
 /// The job controls of a message, as a request has them.
@@ -93,6 +95,7 @@ impl NewMessage {
             dedup_id: None,
             attributes: Attributes::new(),
             controls: Controls::default(),
+            creates_queue: false,
         }
     }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_client::Expiry::Forever;
-use laneway_client::{Client, Cluster, NewMessage};
+use laneway_client::{Client, Cluster, NewMessage, ProducerOptions};
 use serde_json::json;
 use serde_json::value::to_raw_value;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::broker::{WAIT_MAX, until};
 use crate::http::{Http, ctl};
@@ -57,6 +57,35 @@ async fn ends<T>(future: impl Future<Output = T>) -> T {
 
 fn message() -> NewMessage {
     NewMessage::json(&1).unwrap()
+}
+
+#[tokio::test]
+async fn batch_at_a_quota_is_not_halved_after_its_deadline() {
+    let (_dir, broker, ..) = start().await;
+    let proxy = Proxy::start(&broker.url, |_| ()).await;
+    let cluster = Cluster::new([Client::new(&proxy.url).unwrap()]).unwrap();
+    let mut options = ProducerOptions::default();
+    options.delivery_timeout = Duration::from_millis(500);
+    let mut arrived: Option<Instant> = None;
+    let late = options.delivery_timeout;
+    proxy.set_rule(move |text, _| {
+        if !text.contains("/push") {
+            Action::Forward
+        } else if arrived.get_or_insert_with(Instant::now).elapsed() < late {
+            Action::Hold
+        } else {
+            Action::Respond(429, json!({"error": "", "code": "limit_reached"}).to_string())
+        }
+    });
+    let producer = cluster.lane_queue("q").producer_with(options);
+    let mut sends = Vec::new();
+    for _ in 0..8 {
+        sends.push(producer.enqueue(message()).await.unwrap());
+    }
+    for send in sends {
+        assert!(ends(send).await.unwrap_err().is_retryable());
+    }
+    assert!(proxy.count("/push") <= 1);
 }
 
 /// A rule that applies `action` to the requests whose head contains `text`.

@@ -58,6 +58,26 @@ async fn late_send_is_repeated_only_while_a_node_is_silent() {
 }
 
 #[tokio::test]
+async fn first_job_creates_its_queue_and_keeps_its_key_after_a_lost_response() {
+    let (_dir, broker, ..) = start().await;
+    let (proxy, cluster) = balanced(&broker.url).await;
+    let (record, keys) = std::sync::mpsc::channel();
+    let mut actions = [Action::LoseResponse].into_iter();
+    proxy.set_rule(move |text, _| {
+        let key = text.lines().find(|line| line.starts_with("idempotency-key"));
+        let Some(key) = key.filter(|_| text.contains("/messages")) else {
+            return Action::Forward;
+        };
+        record.send(key.to_owned()).unwrap();
+        actions.next().unwrap_or(Action::Forward)
+    });
+    let job = cluster.message_queue("q").job::<u8, u8>("echo");
+    ends(job.send(&7)).await.unwrap();
+    let keys: Vec<_> = keys.try_iter().collect();
+    assert_eq!(keys, vec![keys[0].clone(); 3]);
+}
+
+#[tokio::test]
 async fn node_that_cannot_serve_loses_its_connection() {
     let (_dir, broker, ..) = start().await;
     let fenced = Action::Respond(503, json!({"error": "", "code": "superseded"}).to_string());
