@@ -66,6 +66,41 @@ fn assert_group_order(messages: &[Message]) {
     }
 }
 
+/// What became of one message.
+#[derive(Clone, Debug, Default)]
+struct Trail {
+    /// One for each delivery that reached a consumer.
+    receive_counts: Vec<u32>,
+    /// The state of each copy that the queue still holds.
+    in_queue: Vec<MessageState>,
+    dead_letters: u64,
+}
+
+/// The trail of each message, by its number. It only peeks, so it moves none.
+async fn trace(total: u32, deliveries: &[Message], queue: &Client, dlq: &Client) -> Vec<Trail> {
+    let mut trails = vec![Trail::default(); total as usize];
+    for message in deliveries {
+        let trail = &mut trails[number(message) as usize];
+        trail.receive_counts.push(message.receive_count);
+    }
+    let mut cursor = None;
+    loop {
+        let page = queue.peek(None, 100, cursor).await;
+        for peeked in &page.items {
+            let trail = &mut trails[number(&peeked.message) as usize];
+            trail.in_queue.push(peeked.state);
+        }
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    for message in dlq.peek_all(100, None).await {
+        trails[number(&message) as usize].dead_letters += 1;
+    }
+    trails
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn poison_messages_reach_the_dead_letter_queue_once_each() {
     let mut cluster = TestCluster::start_real(3, |_| ()).await;
@@ -76,16 +111,25 @@ async fn poison_messages_reach_the_dead_letter_queue_once_each() {
     }
     let deliveries =
         consume_with_crashes(&mut cluster, &q, |n| if n % 10 == 0 { nack(n) } else { ack(n) }).await;
-    let expected = (0..total).flat_map(|n| vec![n; if n % 10 == 0 { 3 } else { 1 }]);
-    assert_eq!(sorted(&deliveries), Vec::from_iter(expected));
+    let (q, dlq) = (q.via(cluster.node(1)), dlq.via(cluster.node(0)));
+    let trails = trace(total, &deliveries, &q, &dlq).await;
+    let mut wrong = Vec::new();
+    for (n, trail) in trails.iter().enumerate() {
+        let (deliveries, dead_letters) = if n % 10 == 0 { (3, 1) } else { (1, 0) };
+        let is_settled = trail.in_queue.is_empty() && trail.dead_letters == dead_letters;
+        if !is_settled || trail.receive_counts.len() != deliveries {
+            wrong.push(format!("message {n}: {trail:?}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
     let counts = QueueCounts {
         dead_lettered: (total / 10).into(),
         dead_lettered_total: (total / 10).into(),
         ..QueueCounts::default()
     };
-    assert_eq!(q.via(cluster.node(1)).counts().await, counts);
+    assert_eq!(q.counts().await, counts);
     assert_eq!(
-        sorted(&dlq.via(cluster.node(0)).drain(ack).await),
+        sorted(&dlq.drain(ack).await),
         Vec::from_iter((0..total).step_by(10))
     );
     cluster.stop().await;
