@@ -83,6 +83,42 @@ if {earlier}:
     assert client.message_queue(name).info()["approximate"]["visible"] == earlier + 1
 
 
+@pytest.mark.parametrize(
+    "start",
+    [
+        "atexit.register(send)",
+        "import threading; atexit.register(send)",
+        "from threading import *; Thread(target=lambda: main_thread().join() or send()).start()",
+    ],
+)
+def test_a_first_send_at_exit_can_import_the_library_and_needs_no_thread(url, client, name, start):
+    program = f"""
+import atexit
+
+def refuse(thread):
+    raise RuntimeError("can't create new thread at interpreter shutdown")
+
+def send():
+    import asyncio, threading
+    threading.Thread.start = refuse
+    import celery, laneway.celery
+
+    address = "localhost:{url.rpartition(":")[2]}"
+    celery.Celery(broker="laneway://" + address).send_task("task", queue={name!r})
+    laneway.Client(address).message_queue({name!r}).submit(1)
+
+    async def main():
+        async with laneway.AsyncClient(address) as client:
+            await client.message_queue({name!r}).send(2)
+
+    asyncio.run(main())
+
+{start}
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT)
+    assert client.message_queue(name).info()["approximate"]["visible"] == 3
+
+
 def test_the_thread_sleeps_between_calls_in_the_master_of_uwsgi(url, name, monkeypatch):
     uwsgi = SimpleNamespace(has_threads=0, worker_id=lambda: 0, mule_id=lambda: 0)
     monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)

@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import math
 import os
+import socket
 import ssl
+import threading
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -79,6 +81,18 @@ class Endpoint:
         return self.is_cluster is not None or monotonic() - since < _MISROUTED_SECONDS_MAX
 
 
+class _Resolver(aiohttp.ThreadedResolver):
+    async def resolve(self, host: str, port: int = 0, family: Any = socket.AF_INET) -> Any:
+        # Executors refuse work once the main thread has ended, as in an `atexit` function.
+        if threading.main_thread().is_alive():
+            with contextlib.suppress(RuntimeError):
+                return await super().resolve(host, port, family)
+        return [
+            {"hostname": host, "host": address[0], "port": port, "family": kind, "proto": proto, "flags": 0}
+            for kind, _, proto, _, address in socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)
+        ]
+
+
 class _Connector(aiohttp.TCPConnector):
     async def connect(self, *args: Any, **options: Any) -> aiohttp.connector.Connection:
         try:
@@ -135,7 +149,10 @@ class Pools:
         return aiohttp.ClientSession(
             # One limit for all would let long polls hold up acks. Calls, waits and sends have their own.
             connector=_Connector(
-                limit=0, ssl=self._trust.context or True, keepalive_timeout=IDLE_SECONDS_MAX
+                limit=0,
+                ssl=self._trust.context or True,
+                keepalive_timeout=IDLE_SECONDS_MAX,
+                resolver=_Resolver() if aiohttp.DefaultResolver is aiohttp.ThreadedResolver else None,
             ),
             headers=self._headers,
             # The transport times its requests.

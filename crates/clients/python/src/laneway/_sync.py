@@ -44,7 +44,15 @@ from ._send import (
 from ._signals import stop_on_signals
 from ._sync_jobs import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Group, Kv, Lock, Schedule, Timers, Topic
-from ._threads import Handler, HandlerPool, LoopThread, check_blocking_handler, is_at_exit, run_here
+from ._threads import (
+    Handler,
+    HandlerPool,
+    LoopThread,
+    check_blocking_handler,
+    is_at_exit,
+    is_refused_at_exit,
+    run_here,
+)
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed, run_test_jobs
 from ._worker import WorkerOptions, check_concurrency
@@ -339,12 +347,14 @@ class Client:
             return run_here(_call_and_close(self._exit_client, call))
         try:
             thread, client = self._backend()
-        except RuntimeError:
-            # Python 3.12 starts no thread at exit.
-            if not is_at_exit():
+        except RuntimeError as error:
+            # Python 3.12 starts no thread at exit. In 3.12.1 that begins when the main thread ends.
+            if not is_refused_at_exit(error):
                 raise
-            self._exit_client = AsyncClient._of(self._settings)
-            return self._run(call)
+            client = AsyncClient._of(self._settings)
+            if threading.current_thread() is threading.main_thread():
+                self._exit_client = client
+            return run_here(_call_and_close(client, call))
         return thread.run(call(client))
 
     def _running(self) -> AsyncClient | None:

@@ -91,6 +91,11 @@ def is_at_exit() -> bool:
     return threading.current_thread() is main and not main.is_alive()
 
 
+def is_refused_at_exit(error: RuntimeError) -> bool:
+    """Whether a thread could not start for that reason. `is_at_exit` misses it if `threading` came late."""
+    return "interpreter shutdown" in str(error)
+
+
 class LoopThread:
     def __init__(self, works_at_exit: bool = False) -> None:
         """Python 3.12 starts no thread at exit. If it `works_at_exit`, each call then runs the loop."""
@@ -101,11 +106,11 @@ class LoopThread:
         self._thread = threading.Thread(target=self._run_loop, name="laneway", daemon=True)
         try:
             self._thread.start()
-        except RuntimeError:
-            if not (works_at_exit and is_at_exit()):
+        except RuntimeError as error:
+            if not (works_at_exit and is_refused_at_exit(error)):
                 self.loop.close()
                 raise
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._is_closed = False
 
     def _run_loop(self) -> None:
@@ -115,7 +120,8 @@ class LoopThread:
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Waits for the result. The coroutine sees the caller's context variables, and so its trace."""
         if self._thread.ident is None:
-            return self.loop.run_until_complete(coroutine)
+            with self._lock:
+                return self.loop.run_until_complete(coroutine)
         if threading.current_thread() is self._thread:
             coroutine.close()
             raise RuntimeError("a future's callback cannot call the client, whose thread it would block")
@@ -134,9 +140,10 @@ class LoopThread:
         """Rejects new calls, and waits for those that other threads have made."""
         with self._lock:
             self._is_closed = True
-        asyncio.run_coroutine_threadsafe(_wait_for_other_tasks(), self.loop).result()
-        self.loop.call_soon_threadsafe(self.loop.stop)
-        self._thread.join()
+        if self._thread.ident is not None:
+            asyncio.run_coroutine_threadsafe(_wait_for_other_tasks(), self.loop).result()
+            self.loop.call_soon_threadsafe(self.loop.stop)
+            self._thread.join()
         self.loop.close()
 
 

@@ -14,7 +14,6 @@ from typing import Any
 
 from celery import signals
 from celery.app.task import Context
-from celery.concurrency import thread
 from celery.exceptions import TaskRevokedError, WorkerLostError
 
 from .._errors import LanewayError
@@ -52,6 +51,9 @@ def _worker_state() -> Any:
 
 def _queues_tasks(pool: Any) -> bool:
     """Such a pool takes tasks while it is busy, and calls `on_accepted` in the thread that runs the task."""
+    # It cannot be imported at exit, when a first send may load this module.
+    from celery.concurrency import thread
+
     return bool(pool.is_green) or isinstance(pool, thread.TaskPool)
 
 
