@@ -62,20 +62,82 @@ class AbsentNode:
         """Whether a request is repeated before its response, which takes so long."""
         attempt = _nodes.Attempt(self.nodes.all[0], lambda: None, wait, ("/", body), self.now)
         attempt.node.attempts.add(attempt)
-        self.now += seconds
-        self.nodes.one_address.on_report("absent-node")
+        end = self.now + seconds
+        while self.now < end and not attempt.is_aborted:
+            self.now = end if wait else min(self.now + 1 / 64, end)
+            self.nodes.one_address.on_report("absent-node")
         self.nodes.end(attempt, _nodes.Health.UP)
         return attempt.is_aborted
 
 
-def test_quick_requests_move_as_soon_as_ever_and_a_slow_one_ends(monkeypatch):
+def test_nine_attempts_at_a_frozen_node_take_under_three_seconds(monkeypatch):
     client = AbsentNode(monkeypatch)
-    for _ in range(6):
+    for body in range(20):
+        started = client.now
+        assert all(client.moves(body, 10) for _ in range(9))
+        assert client.now - started < 2.6
+        assert not any(client.moves(body, 0.01) for _ in range(5))
+
+
+def test_a_slow_request_ends_and_the_next_is_not_repeated(monkeypatch):
+    client = AbsentNode(monkeypatch)
+    for _ in range(13):
         assert client.moves(b"slow", 5)
-        for _ in range(20):
-            assert client.moves(b"quick", 0.75)
-            assert not client.moves(b"quick", 0)
-    assert not any(client.moves(b"slow", 5) for _ in range(20))
+        assert client.moves(b"quick", 0.75)
+        assert not client.moves(b"quick", 0)
+    for body in (b"slow", b"next"):
+        assert not client.moves(body, 5)
+        assert not client.moves(b"quick", 0)
+
+
+def test_a_slow_cluster_gets_two_repeats_for_each_response(monkeypatch):
+    client, repeats = AbsentNode(monkeypatch), 0
+    for body in range(100):
+        # A write takes 2 s, however often it is repeated meanwhile.
+        end = client.now + 2
+        while client.moves(body, end - client.now):
+            repeats += 1
+    assert repeats < 250
+
+
+@pytest.mark.parametrize(
+    ("report", "ticks", "is_moved"),
+    [("absent-node", [0.25, 0.5], True), ("1", [0.25, 0.5], False), ("absent-node", [0.5], False)],
+)
+def test_a_report_spares_the_probe_until_it_is_revoked_or_the_loop_stalls(
+    monkeypatch, report, ticks, is_moved
+):
+    nodes = AbsentNode(monkeypatch).nodes
+    address = nodes.one_address
+    address._probe_if_due = lambda now: now
+    address.watch(0)
+    address.on_report("absent-node")
+    address.on_report(report)
+    attempt = _nodes.Attempt(nodes.all[0], lambda: None, 0, started=0)
+    attempt.node.attempts.add(attempt)
+    for now in ticks:
+        address.watch(now)
+    assert attempt.is_aborted == is_moved
+
+
+def test_a_repeat_has_no_backoff(proxy, name, monkeypatch):
+    monkeypatch.setattr("laneway._transport.backoff", lambda *_: 600)
+    proxy.response_headers = {CLUSTER: "absent-node"}
+
+    def respond(request):
+        if 0 < len(proxy.sends()) < 4 and request.path != "/livez":
+            return proxy.thawed.wait() and None
+        return request.forward()
+
+    proxy.respond = respond
+    with laneway.Client(proxy.url, **PATIENT) as client:
+        client.lane_queue(name).submit(1).result(WAIT)
+
+
+def test_a_first_job_creates_its_queue_and_keeps_its_key_after_a_lost_response(proxy, proxied, name):
+    proxy.fail_once("/messages", lambda _: (504, b""))
+    proxied.message_queue(name).declare("job")(lambda: None).send()
+    assert len({request.headers["Idempotency-Key"] for request in proxy.sends()}) == 1
 
 
 def test_an_absent_node_moves_long_polls_only_after_one_has_hung(monkeypatch):

@@ -85,6 +85,20 @@ def test_it_reads_a_page_at_a_time_and_stops_at_a_refusal(double, proxy, monkeyp
     assert next(calls) == {"n": len(caught.value.handles)}
 
 
+def test_a_full_queue_is_not_sent_halves_after_the_delivery_timeout(double, proxy, monkeypatch):
+    def sizes():
+        return [len(each.json["messages"]) for each in proxy.requests if "/messages" in each.path]
+
+    # Each request takes 25 of the 60 s.
+    monkeypatch.setattr("laneway._producer.monotonic", lambda: 25 * len(sizes()))
+    full = 429, b'{"error": {"code": "limit_reached", "message": "full"}}'
+    proxy.respond = lambda request: full if "/messages" in request.path else request.forward()
+    with pytest.raises(laneway.SendManyError) as caught:
+        send_many(double, [{"n": n} for n in range(100)])
+    assert [error.code for error in caught.value.errors.values()] == ["limit_reached"] * 100
+    assert sizes() == [100, 50, 25, 25, 50]
+
+
 def test_the_inline_mode_runs_the_jobs_and_the_middleware(double, laneway_inline):
     double._client.use(lambda item, call_next: item.attributes.update(tenant="a") or call_next())
     send_many(double, [{"n": 1}, double.call(2)])

@@ -79,6 +79,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     super(context, 'message', name);
     const { transport, buffer } = context;
     const sink = sendSink(transport, 'POST /v1/queues/{id}/messages', name, () => this.#jobs.takesRetries());
+    sink.createIfMissing = (error) => this.#jobs.createAfter(error);
     this.#producer = new Producer(transport, buffer, new Router(transport, 'message', name), sink);
     this.#jobs = new JobQueue(context, name);
   }

@@ -27,8 +27,12 @@ export class OneAddress {
   #hasResponse = false;
   #reportedAt = -Infinity;
   #hungAt = -Infinity;
+  /** Until then, a late request is repeated without waiting for a probe. */
+  #reportEndsAt = -Infinity;
+  #tickedAt = -Infinity;
   #slowAt = -Infinity;
-  #lateness = new Lateness();
+  #lastResponseMs = 0;
+  #lateness = new Lateness(0);
 
   constructor(endpoint: Endpoint, requests: ReadonlySet<InFlight>) {
     this.#endpoint = endpoint;
@@ -39,16 +43,24 @@ export class OneAddress {
     // They would keep the process alive.
     if (this.#requests.size === 0) for (const probe of this.#probes) probe.abandon();
     if (this.#endpoint.isCluster === false) return;
-    const isDue = ({ waitMs }: InFlight): boolean =>
-      now - this.#probedAt >= (waitMs > 0 && this.#hasResponse ? LONG_POLL_LATE_MS : PROBE_INTERVAL_MS);
+    // An event loop that has stalled may have responses to read.
+    if (now - this.#tickedAt >= LATE_MS) this.#reportEndsAt = -Infinity;
+    this.#tickedAt = now;
+    // With a probe before each repeat, steady other traffic can keep giving repeats the same node's turn.
+    const requestMs = now < this.#reportEndsAt ? LATE_MS : PROBE_INTERVAL_MS;
+    const pollMs = this.#hasResponse ? LONG_POLL_LATE_MS : PROBE_INTERVAL_MS;
+    const isDue = ({ waitMs }: InFlight): boolean => now - this.#probedAt >= (waitMs > 0 ? pollMs : requestMs);
     if (this.#late(now).some(isDue)) void this.#probe(now);
+    if (now < this.#reportEndsAt) this.#moveLate(now);
   }
 
   onResponse(request: InFlight): void {
-    if (request.startedAt - this.#slowAt >= MEMORY_MS) return;
+    if (request.waitMs > 0) return;
     const now = performance.now();
-    this.#lateness.onResponse(request, now);
-    if (request.waitMs === 0 && now - request.startedAt >= LATE_MS) this.#slowAt = now;
+    this.#lastResponseMs = now - request.startedAt;
+    if (request.startedAt - this.#slowAt >= MEMORY_MS) return;
+    this.#lateness.onResponse(request, this.#lastResponseMs);
+    if (this.#lastResponseMs >= LATE_MS) this.#slowAt = now;
   }
 
   /** Earlier probes would use up a balancer's turns, and lead the repeat to the same node. */
@@ -76,29 +88,35 @@ export class OneAddress {
     }
     this.#hasResponse = true;
     if (response.status === 200) this.#endpoint.isCluster ??= response.cluster !== undefined;
-    if (response.cluster !== 'silent-node' && response.cluster !== 'absent-node') return;
+    const isSilent = response.cluster === 'silent-node' || response.cluster === 'absent-node';
+    this.#reportEndsAt = isSilent ? performance.now() + MEMORY_MS : -Infinity;
+    if (!isSilent) return;
     // By then undici has freed the probe's connection.
     await nextTurn();
-    this.#moveLate(response.cluster === 'absent-node');
+    this.#onReport(response.cluster === 'absent-node');
   }
 
-  #moveLate(isAbsent: boolean): void {
+  #onReport(isAbsent: boolean): void {
     const now = performance.now();
     if (!isAbsent) {
       // Idle connections lead there too.
       if (now - this.#reportedAt > MEMORY_MS) this.#endpoint.renew();
       this.#reportedAt = now;
     }
-    const late = this.#late(now);
-    const polls = late.filter(({ waitMs }) => waitMs > 0);
+    const polls = this.#late(now).filter(({ waitMs }) => waitMs > 0);
     if (polls.some(({ startedAt, waitMs }) => now - startedAt >= waitMs + LONG_POLL_LATE_MS)) this.#hungAt = now;
     // A node that is gone for good must not restart long polls for ever.
     if (!isAbsent || now - this.#hungAt < MEMORY_MS) for (const { exchange } of polls) exchange.abandon();
-    const others = late.filter(({ waitMs }) => waitMs === 0);
-    if (others.length === 0) return;
-    if (now - this.#slowAt > MEMORY_MS) this.#lateness = new Lateness();
-    this.#slowAt = now;
-    this.#lateness.onRound(others);
-    for (const { exchange } of others) exchange.abandon();
+    this.#moveLate(now);
+  }
+
+  /** Leaves long polls alone. */
+  #moveLate(now: number): void {
+    for (const request of this.#late(now).filter(({ waitMs }) => waitMs === 0)) {
+      if (now - this.#slowAt > MEMORY_MS) this.#lateness = new Lateness(this.#lastResponseMs);
+      this.#slowAt = now;
+      this.#lateness.onMove(request);
+      request.exchange.abandon();
+    }
   }
 }

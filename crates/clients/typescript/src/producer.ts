@@ -47,6 +47,8 @@ export interface Sink {
   readonly sticky?: Sticky;
   /** Makes one attempt. Repeating it with the same `requestId` stores nothing twice. */
   store(messages: readonly Outgoing[], requestId: string, node: number): Promise<(Sent | LanewayError)[]>;
+  /** Creates the queue if the error says that it is missing, and it is one for jobs. Returns whether it has. */
+  createIfMissing?(error: unknown): Promise<boolean>;
 }
 
 interface Pending extends Outgoing, Reservation {
@@ -194,6 +196,16 @@ export class Producer {
     return { lanes, messages };
   }
 
+  async #store(messages: Pending[], id: string, node: number, isRepeat: boolean): Promise<(Sent | LanewayError)[]> {
+    try {
+      return await this.#sink.store(messages, id, node);
+    } catch (error) {
+      // An earlier attempt may yet reach the new queue, so the caller cannot send again under a new id.
+      if (!isRepeat || !(await this.#sink.createIfMissing?.(error))) throw error;
+      return this.#sink.store(messages, id, node);
+    }
+  }
+
   /** Finishes every message, and never throws. */
   async #deliver(messages: Pending[], node: number | undefined, onAttempted: () => void): Promise<void> {
     const deadline = Math.max(...messages.map((message) => message.deadline));
@@ -207,7 +219,7 @@ export class Producer {
       await this.#transport.retry(retry, async (picked, outcomeUnknown) => {
         requestId ??= (sticky?.keyPrefix(picked) ?? '') + randomUUID();
         try {
-          const results = await this.#sink.store(messages, requestId, picked);
+          const results = await this.#store(messages, requestId, picked, outcomeUnknown);
           finishAttempt(messages, results, outcomeUnknown, this.#transport.canFailOver);
         } catch (error) {
           this.#router?.noteFailure();

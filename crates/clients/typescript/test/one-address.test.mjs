@@ -29,33 +29,67 @@ test('a late send is repeated only while a node is silent', async (t) => {
 });
 
 /** Tells, on a virtual clock, whether a request is repeated before its response while a node is absent. */
-function absentNode(t) {
+function absentNode(t, probesMax = Infinity) {
   let now = 0;
+  let probes = 0;
   t.mock.method(performance, 'now', () => now);
   const requests = new Set();
-  const startProbe = t.mock.fn(() => ({ response: Promise.resolve({ status: 200, cluster: 'absent-node' }) }));
-  const address = new OneAddress({ isCluster: true, startProbe }, requests);
+  const report = Promise.resolve({ status: 200, cluster: 'absent-node' });
+  const startProbe = () => ({ response: probes++ < probesMax ? report : new Promise(() => {}) });
+  const address = new OneAddress({ isCluster: true, startProbe, resolver: { demote() {} } }, requests);
   return async (body, ms, waitMs = 0) => {
     const exchange = { abandon: () => requests.clear() };
     const request = { exchange, request: { path: '/', body }, startedAt: now, waitMs, canMove: true };
     requests.add(request);
-    startProbe.mock.resetCalls();
-    address.tick((now += ms));
-    await nextTurn().then(nextTurn);
+    const before = probes;
+    for (const end = now + ms; now < end && requests.size > 0;) {
+      address.tick((now = waitMs > 0 ? end : Math.min(now + 10, end)));
+      if (probes > before) await nextTurn().then(nextTurn);
+    }
     if (!requests.delete(request)) return true;
-    assert(waitMs > 0 || startProbe.mock.callCount() === 0, 'a probe came before the request was late');
+    assert(waitMs > 0 || probes === before, 'a probe came before the request was late');
     address.onResponse(request);
     return false;
   };
 }
 
-test('quick requests move as soon as ever, and a slow one ends', async (t) => {
+test('nine attempts at a frozen node take under three seconds', async (t) => {
   const moves = absentNode(t);
-  for (let repeats = 0; repeats < 6; repeats++) {
-    assert(await moves('slow', 5_000));
-    for (let sends = 0; sends < 20; sends++) assert((await moves('quick', 750)) && !(await moves('quick', 0)));
+  for (let body = 0; body < 20; body++) {
+    const startedAt = performance.now();
+    for (let attempts = 0; attempts < 9; attempts++) assert(await moves(`${body}`, 10_000));
+    assert(performance.now() - startedAt < 2_600);
+    for (let sends = 0; sends < 5; sends++) assert(!(await moves(`${body}`, 10)));
   }
-  for (let sends = 0; sends < 20; sends++) assert(!(await moves('slow', 5_000)));
+});
+
+test('a repeat does not wait for its probe after a report', async (t) => {
+  const moves = absentNode(t, 1);
+  for (const ms of [500, 250, 250, 250]) assert(await moves('', ms));
+});
+
+test('a slow request ends, and the next is not repeated', async (t) => {
+  const moves = absentNode(t);
+  for (let repeats = 0; repeats < 13; repeats++)
+    assert((await moves('slow', 5_000)) && (await moves('quick', 750)) && !(await moves('quick', 0)));
+  for (const body of ['slow', 'next']) assert(!(await moves(body, 5_000)) && !(await moves('quick', 0)));
+});
+
+test('a slow cluster gets two repeats for each response', async (t) => {
+  const moves = absentNode(t);
+  let repeats = 0;
+  for (let body = 0; body < 100; body++) {
+    // A write takes 2 s, however often it is repeated meanwhile.
+    const end = performance.now() + 2_000;
+    while (await moves(`${body}`, end - performance.now())) repeats++;
+  }
+  assert(repeats < 250, `${repeats}`);
+});
+
+test('a first job creates its queue and keeps its key after a lost response', async (t) => {
+  const proxy = await startProxy(t, (request) => request === proxy.requests.find(isSend) && 'lose');
+  await connect(t, { urls: proxy.url }).messageQueue('first-job').declare('job').send();
+  assert.equal(new Set(proxy.requests.filter(isSend).map(({ headers }) => headers['idempotency-key'])).size, 1);
 });
 
 test('an absent node moves long polls only after one has hung', async (t) => {

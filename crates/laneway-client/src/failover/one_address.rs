@@ -21,16 +21,13 @@ use crate::Client;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For this long after a report, a late request is repeated without waiting for its probe.
-const REPORT_VALID: Duration = Duration::from_secs(1);
-
 /// The reason in the error of a request that is to be repeated.
 pub(super) const MOVED: &str = "a node of the cluster has stopped responding";
 
 /// When a long poll or a first request is late. Also the interval of the probes for long polls.
 pub(super) const LONG_POLL_LATE: Duration = Duration::from_secs(1);
 
-/// How long a late request, and a sign that the address leads to a hung node, are remembered.
+/// How long a report, a late request, and a sign that the address leads to a hung node, are remembered.
 const MEMORY: Duration = Duration::from_secs(30);
 
 /// Hashes a request's URL and body.
@@ -48,6 +45,7 @@ struct State {
     has_response: bool,
     /// Whether the latest report was of a node that may be gone for good.
     is_absent: bool,
+    /// While it is recent, a late request is repeated without waiting for a probe.
     reported_at: Option<Instant>,
     hung_at: Option<Instant>,
     slow_at: Option<Instant>,
@@ -71,8 +69,7 @@ impl OneAddress {
         while client.connections.is_cluster() != Some(false) {
             let reported = self.silence_reported.notified();
             self.probe_if_due(client, is_long_poll);
-            let reported_at = self.state().reported_at;
-            let is_known = !is_long_poll && reported_at.is_some_and(|at| at.elapsed() < REPORT_VALID);
+            let is_known = !is_long_poll && is_recent(self.state().reported_at);
             if !is_known && timeout(PROBE_INTERVAL, reported).await.is_err() {
                 continue;
             }
@@ -91,7 +88,12 @@ impl OneAddress {
         let mut hash = None;
         let mut limit = REPEAT_LATE;
         loop {
+            let slept_at = Instant::now();
             sleep(limit.saturating_sub(started.elapsed()).min(REPEAT_LATE)).await;
+            if slept_at.elapsed() >= LATE {
+                // The runtime has stalled, and may have responses to read.
+                self.state().reported_at = None;
+            }
             limit = LATE;
             if is_recent(self.state().slow_at) {
                 let hash = *hash.get_or_insert_with(key);
@@ -141,6 +143,9 @@ impl OneAddress {
         let mut state = self.state();
         let interval = if is_long_poll && state.has_response {
             LONG_POLL_LATE
+        } else if !is_long_poll && is_recent(state.reported_at) {
+            // With a probe before each repeat, steady other traffic can keep giving repeats the same node.
+            LATE
         } else {
             PROBE_INTERVAL
         };
@@ -170,6 +175,7 @@ impl OneAddress {
         drop(response.bytes().await);
         let mut state = self.state();
         state.has_response = true;
+        state.reported_at = None;
         if let Some(report) = header.filter(|value| value == SILENT_NODE || value == ABSENT_NODE) {
             state.is_absent = report == ABSENT_NODE;
             state.reported_at = Some(Instant::now());

@@ -316,6 +316,7 @@ class AsyncClient:
             return JobSupport(self._transport, queue)
         if queue not in self._job_supports:
             self._job_supports[queue] = JobSupport(self._transport, queue)
+            self._producer(MessageProducer, queue).create_queue = self.message_queue(queue)._create_for_jobs
         return self._job_supports[queue]
 
     def _start_handler(self, handler: AsyncHandler) -> StartHandler:

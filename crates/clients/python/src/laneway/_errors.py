@@ -26,6 +26,8 @@ class LanewayError(Exception):
 
     # Its node is down and another is up, so the first retry needs no backoff.
     _fails_over = False
+    # The client gave up a late attempt behind its only address, which needs no backoff.
+    _is_moved = False
     # A proxy or the client itself has ended a long poll, which needs no warning.
     _is_cut_poll = False
 
@@ -211,6 +213,11 @@ def of_detail(detail: wire.ErrorDetail) -> LanewayError:
 
 def is_worth_retrying(error: LanewayError) -> bool:
     return error.retryable and error.code not in _FULL_CODES
+
+
+def is_missing_queue(error: LanewayError) -> bool:
+    # A proxy may have replaced the body.
+    return error.code in ("queue_not_found", "http_404")
 
 
 def is_disk_full(error: LanewayError) -> bool:

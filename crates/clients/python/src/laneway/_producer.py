@@ -11,8 +11,9 @@ import contextvars
 import threading
 from abc import ABC, abstractmethod
 from collections import defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -111,6 +112,7 @@ class _Request:
     # The first attempt chooses it.
     id: str = ""
     direct: _Direct | None = None
+    may_create_queue: bool = True
 
 
 @dataclass
@@ -160,6 +162,8 @@ class Producer(ABC):
     ) -> None:
         self._transport, self._buffer, self._queue = transport, buffer, queue
         self.router = Router(transport, self._kind, queue)
+        # Set once the client uses the queue for jobs.
+        self.create_queue: Callable[[], Awaitable[object]] | None = None
         self._sticky = sticky or Sticky(transport.nodes)
         # Has an entry for each lane that is ready or in a request.
         self._lanes: dict[str | None, deque[_Send]] = {}
@@ -382,9 +386,13 @@ class Producer(ABC):
                 # Every node rejects these bytes, so no earlier attempt has stored them.
                 for send in sends:
                     send.may_be_stored = False
+            if await self._creates_queue(request, error):
+                return await self._attempt(preferred, request)
             can_split = len(sends) > 1 and not any(send.is_finished or send.may_be_stored for send in sends)
+            # A full queue rejects every half, which would go on long after the deadline.
+            is_at_quota = error.code == "limit_reached" and any(monotonic() < s.deadline for s in sends)
             if can_split and (
-                isinstance(error, InvalidRequestError) or error.code in ("limit_reached", "conflict")
+                isinstance(error, InvalidRequestError) or error.code == "conflict" or is_at_quota
             ):
                 # One message that is invalid, over a quota or above the feature level makes the broker reject
                 # all. Halving finds it and keeps the order.
@@ -408,6 +416,16 @@ class Producer(ABC):
                 if is_repeated:
                     continue
             self._finish(send, result)
+
+    async def _creates_queue(self, request: _Request, error: LanewayError) -> bool:
+        """An earlier attempt may yet reach the new queue, so the caller cannot send again under a new id."""
+        is_needed = _errors.is_missing_queue(error) and any(send.may_be_stored for send in request.sends)
+        if not (is_needed and self.create_queue and request.may_create_queue):
+            return False
+        request.may_create_queue = False
+        with suppress(LanewayError):
+            await self.create_queue()
+        return True
 
     def _finish(self, send: _Send, result: Sent | LanewayError) -> None:
         if send.is_finished:

@@ -87,6 +87,8 @@ class Retries:
         return _errors.is_worth_retrying(error) and now < self._deadline
 
     async def pause(self) -> None:
+        if self._last and self._last._is_moved:
+            return
         self._failures += 1
         seconds = backoff(self._failures, self._last)
         if self._last and _errors.is_disk_full(self._last):
@@ -355,6 +357,7 @@ class Transport:
             # After a 429 the node is still up, but another may have room.
             self.nodes.demote(node)
         error._fails_over = error.status != 429 and not node.is_up and self.nodes.pick().is_up
+        error._is_moved = attempt.is_aborted and self.nodes.one_address is not None
         is_cut = attempt.is_aborted or error.code in ("connection", "http_502", "http_504")
         error._is_cut_poll = is_poll and is_cut and monotonic() - attempt.started >= attempt.late_seconds
         return error

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypedDict, 
 
 from . import _durations, _json, _middleware, _tracing
 from ._blocking import BlockingTransport
-from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError, UnavailableError
+from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError, UnavailableError, is_missing_queue
 from ._message import Sent
 from ._pickles import with_default_fields
 from ._send import MessageSendOptions, check_names, message_item
@@ -138,8 +138,7 @@ async def with_queues(client: AsyncClient, queues: Iterable[str], request: Calla
     try:
         return await request()
     except NotFoundError as error:
-        # A proxy may have replaced the body.
-        if error.code not in ("queue_not_found", "http_404"):
+        if not is_missing_queue(error):
             raise
     for queue in dict.fromkeys(queues):
         await client.message_queue(queue)._create_for_jobs()

@@ -96,6 +96,13 @@ export class JobQueue {
     return (this.#creating ??= this.#create().finally(() => (this.#creating = undefined)));
   }
 
+  /** Creates the queue if it has jobs and a request has missed it. Returns whether it has. */
+  async createAfter(error: unknown): Promise<boolean> {
+    if (!isMissingQueue(error) || this.jobs.size + this.foreign.size === 0) return false;
+    await this.createIfMissing();
+    return true;
+  }
+
   async #create(): Promise<void> {
     try {
       await this.context.transport.call('GET /v1/queues/{id}', { parameter: this.name });
