@@ -3,6 +3,7 @@
 
 import { inspect, parseArgs } from 'node:util';
 
+import { captureConsole, capturing } from './command/capture.js';
 import { log, logAttempt, logWarning } from './command/log.js';
 import { type Declarations, flushSends, loadModules } from './command/modules.js';
 import { Pool, type PoolOptions } from './command/pool.js';
@@ -30,6 +31,7 @@ Runs the jobs and handlers that the modules declare or import, until SIGTERM or 
   --start-timeout SECONDS       fail an attempt whose new child process takes longer to load the modules (default 120)
   --lease SECONDS               how long the jobs of a dead worker stay with it (default 30)
   --shutdown-timeout SECONDS    how long a stop waits for running jobs (default 25)
+  --capture-logs                also write what a job gives to console to the job's log
   --prune-schedules             delete the schedules of the served queues that no job declares any more
   --reload                      restart when a source file under the current folder changes
 `;
@@ -50,6 +52,7 @@ const FLAGS = {
   ...NUMBER_FLAGS,
   queue: { type: 'string', multiple: true },
   'on-timeout': { type: 'string' },
+  'capture-logs': { type: 'boolean' },
   'prune-schedules': { type: 'boolean' },
   reload: { type: 'boolean' },
   help: { type: 'boolean', short: 'h' },
@@ -61,6 +64,7 @@ interface Settings {
   readonly options: WorkOptions;
   /** Only with `--processes`. */
   readonly pool: PoolOptions | undefined;
+  readonly capturesLogs: boolean;
   readonly prunesSchedules: boolean;
   readonly reloads: boolean;
 }
@@ -88,7 +92,9 @@ function parseFlags(): Settings | undefined {
     leaseSeconds: number('lease', 1, 3_600),
     shutdownTimeoutMs: number('shutdown-timeout', 0, 86_400, 1000),
   };
+  const capturesLogs = values['capture-logs'] ?? false;
   const pool = {
+    capturesLogs,
     startTimeoutMs: number('start-timeout', 0.001, 86_400, 1000) ?? 120_000,
     jobsMax: number('max-jobs-per-process', 1, 1e9) ?? Infinity,
     memoryBytesMax: number('max-memory-per-process', 1, 1e9, 2 ** 20) ?? Infinity,
@@ -98,13 +104,15 @@ function parseFlags(): Settings | undefined {
     queueNames: values.queue,
     options,
     pool: values.processes === undefined ? undefined : pool,
+    capturesLogs,
     prunesSchedules: values['prune-schedules'] ?? false,
     reloads: values.reload ?? false,
   };
 }
 
 /** Loads the modules, and keeps what `--queue` selects. */
-async function choose({ modules, queueNames }: Settings): Promise<Declarations> {
+async function choose({ modules, queueNames, capturesLogs }: Settings): Promise<Declarations> {
+  if (capturesLogs) captureConsole();
   const { queues, handlers } = await loadModules(modules);
   const known = new Set([...queues.keys(), ...handlers.map(({ queue }) => queue)]);
   if (known.size === 0)
@@ -128,7 +136,8 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
   const pool = settings.pool && new Pool(modules, settings.pool);
   const workers = [
     ...[...queues.values()].map((queue) => {
-      const execute = pool?.execute ?? owningRejections(inThisProcess(queue, options));
+      const here = inThisProcess(queue, options);
+      const execute = pool?.execute ?? owningRejections(settings.capturesLogs ? capturing(here) : here);
       return createJobWorker(queue, options, {
         execute,
         isIsolated: Boolean(pool),

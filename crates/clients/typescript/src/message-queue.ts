@@ -8,7 +8,7 @@ import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid 
 import { Group } from './group.js';
 import type { MessageQueueInfo } from './info.js';
 import type { JobResult } from './job/as-json.js';
-import type { Job } from './job/context.js';
+import type { Job, LoggingJob } from './job/context.js';
 import { RETENTION_SECONDS_MAX, createWithDefaults } from './job/defaults.js';
 import { JobDefinition, type JobOptions } from './job/definition.js';
 import { JobHandle } from './job/handles.js';
@@ -132,15 +132,21 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
    */
   job<Input, Output, R>(
     name: string,
-    handler: (args: Output, job: Job) => R,
+    handler: (args: Output, job: LoggingJob) => R,
     options: JobOptions & { schema: StandardSchema<Input, Output> },
   ): JobDefinition<Input, JobResult<R>>;
+  job<Args = void, R = unknown>(
+    name: string,
+    handler: (args: Args, job: LoggingJob) => R,
+    options?: JobOptions & { schema?: undefined },
+  ): JobDefinition<Args, JobResult<R>>;
+  /** The released signature, which `Parameters` must still find. */
   job<Args = void, R = unknown>(
     name: string,
     handler: (args: Args, job: Job) => R,
     options?: JobOptions & { schema?: undefined },
   ): JobDefinition<Args, JobResult<R>>;
-  job(name: string, handler: (args: unknown, job: Job) => unknown, options: JobOptions = {}): JobDefinition {
+  job(name: string, handler: (args: unknown, job: LoggingJob) => unknown, options: JobOptions = {}): JobDefinition {
     return new JobDefinition(this.#jobs, this.#sendJob, name, handler, options);
   }
 

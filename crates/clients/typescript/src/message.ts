@@ -2,7 +2,7 @@
 
 import type { AsyncResource } from 'node:async_hooks';
 
-import type { ReceivedJob } from './wire.js';
+import type { DeliveryLogLine, ReceivedJob } from './wire.js';
 
 /** One delivery of a message. `T` is the type that you expect of its payload, and is not checked. */
 export interface Message<T = unknown> {
@@ -43,7 +43,11 @@ export interface BatchMessage<T = unknown> extends Message<T> {
  */
 export type BatchHandler<T = unknown> = (messages: BatchMessage<T>[]) => unknown;
 
-type Fields = Omit<Message, 'body' | 'signal'> & { body: string | (() => string); job?: ReceivedJob | undefined };
+type Fields = Omit<Message, 'body' | 'signal'> & {
+  body: string | (() => string);
+  job?: ReceivedJob | undefined;
+  keepsLog?: boolean;
+};
 
 /** `R` is what the broker needs to settle the delivery. */
 export class Delivery<R> implements Message {
@@ -61,6 +65,12 @@ export class Delivery<R> implements Message {
   progress: string | undefined;
   /** How often storing the last progress has failed. */
   progressFailures = 0;
+  /** Whether the broker takes this job's log. */
+  readonly keepsLog: boolean;
+  /** The last lines that the job has logged, and their size as the broker counts it. */
+  log: { lines: DeliveryLogLine[]; dropped: number; bytes: number } | undefined;
+  /** How many lines it had logged at its last successful renewal. */
+  linesSent = 0;
   /** Hears the broker's final response to this message's ack in a message queue. */
   onAck: ((isAccepted: boolean) => void) | undefined;
   /** The delay after a failure that the job's declaration asks for. */
@@ -107,6 +117,7 @@ export class Delivery<R> implements Message {
     this.attempt = fields.attempt;
     this.attributes = { ...fields.attributes };
     this.job = fields.job;
+    this.keepsLog = fields.keepsLog ?? false;
     this.#fields = fields;
     this.#receipt = receipt;
   }

@@ -107,3 +107,8 @@ export async function call<A extends { id: string }, R>(
   const result = await (await job.send({ args })).result();
   return result;
 }
+
+export function logs(queue: MessageQueue): void {
+  queue.job('inferred', (args: { url: string }, job) => job.log(args.url));
+  queue.job<{ url: string }>('explicit', ({ url }, job) => job.log(url));
+}

@@ -29,6 +29,7 @@ from ._errors import (
 from ._failures import Failure
 from ._groups import AsyncGroup
 from ._job_functions import AsyncJob, AsyncJobFunction
+from ._job_log import JobLogHandler
 from ._jobs import KeyLimits, Limits, Rate
 from ._kv import AsyncKv, Entry, Written
 from ._locks import AsyncLock, AsyncPermit
@@ -81,6 +82,7 @@ __all__ = [
     "JobError",
     "JobFunction",
     "JobHandle",
+    "JobLogHandler",
     "KeyLimits",
     "Kv",
     "LaneQueue",

@@ -86,6 +86,7 @@ def add_flags(work: argparse.ArgumentParser) -> None:
         work.add_argument(flag, type=_number(int, 1, 10**9), metavar=unit, help=text)
     for flag, text in [
         ("--all", "also serve the other queues whose jobs the modules import"),
+        ("--capture-logs", "also write what a job gives to logging to the job's log"),
         ("--prune-schedules", "delete the schedules of the served queues that no job declares any more"),
         ("--reload", "restart when a Python file under the current folder changes"),
     ]:
@@ -163,7 +164,10 @@ def _job_worker(
             # The runner starts the clock once a child has begun the job.
             timeouts, options["timeout"] = (args.timeout, args.start_timeout), None
             runner = ProcessRunner(
-                client, queue, jobs, ProcessOptions(args.modules, args.all, *timeouts, *limits)
+                client,
+                queue,
+                jobs,
+                ProcessOptions(args.modules, args.all, *timeouts, *limits, args.capture_logs),
             )
             cleanup.push_async_callback(runner.end_children)
         else:
@@ -232,7 +236,7 @@ def run(args: argparse.Namespace, exits: bool = True) -> int:
         if args.reload:
             return _reload.run(_without_reload(args))
         queues, handlers = _choose(args)
-        set_up_logging()
+        set_up_logging(args.capture_logs)
         if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):
             _log.info("the modules also import jobs of %s; pass --all to serve them", ", ".join(others))
         return asyncio.run(_work(queues, handlers, args, exits))

@@ -10,7 +10,7 @@ import json
 import re
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -306,14 +306,14 @@ class InMemoryBroker:
     def run_jobs(self, is_waiting: bool) -> None:
         with self._running(is_waiting) as attempts:
             for job, function, message in attempts:
-                handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_progress, job))
+                handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_report, job))
                 with self._attempt(job, message):
                     run_coroutine(message, handle) if function._is_async else handle()
 
     async def run_jobs_async(self, is_waiting: bool) -> None:
         with self._running(is_waiting) as attempts:
             for job, function, message in attempts:
-                handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_progress, job))
+                handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_report, job))
                 with self._attempt(job, message):
                     await (handle() if function._is_async else _django.in_test_thread(handle))
 
@@ -406,8 +406,11 @@ class InMemoryBroker:
                 self._ready.append(job)
 
 
-def _keep_progress(job: Job, message: Message, progress: bytes) -> None:
-    job.progress = json.loads(progress)
+def _keep_report(job: Job, message: Message, report: bytes | Mapping[str, Any]) -> None:
+    if isinstance(report, bytes):
+        job.progress = json.loads(report)
+    else:
+        job.log.append({"at": now(), "attempt": message.attempt, "text": report["text"]})
 
 
 def _check_steps(steps: dict[str, Step], count: int) -> None:

@@ -47,6 +47,7 @@ class Job:
     workflow: Workflow | None = None
     step: str | None = None
     progress: Any = None
+    log: list[dict[str, Any]] = field(default_factory=list)
     sleeps: int = 0
     is_asleep: bool = False
     signal: Any = None
@@ -88,6 +89,7 @@ class Job:
             "sentAt": self.sent_at,
             "startedAt": self.started_at,
             "endedAt": self.ended_at,
+            **({"log": {"lines": list(self.log), "dropped": 0}} if self.log else {}),
         }
 
 

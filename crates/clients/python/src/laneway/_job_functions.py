@@ -17,6 +17,7 @@ from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
 from ._bulk import Bulk, Calls
 from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
+from ._job_log import new_line, running_log
 from ._message import Message, OnTimeout, Sent
 from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
@@ -27,6 +28,7 @@ from ._workflows import AsyncJobHandle, JobCall
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
+    from . import _wire as wire
     from ._async import AsyncClient
     from ._sync import Client
 
@@ -34,8 +36,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 C = TypeVar("C")
 
-# Takes a running job's progress as JSON, in any thread.
-Report = Callable[[Message, bytes], None]
+# Takes a running job's progress as JSON, or a line of its log, in any thread.
+Report = Callable[[Message, "bytes | wire.DeliveryLogLine"], None]
 
 
 Errors = type[BaseException] | tuple[type[BaseException], ...]
@@ -144,6 +146,19 @@ class BaseJob(Generic[C]):
         self.last_progress = json.loads(text)
         if self._report and self._message and self._message._job:
             self._report(self._message, text)
+
+    def log(self, text: object) -> None:
+        """Adds a line of up to 4 KiB to the job's log, which keeps its last 16 KiB. It never raises."""
+        line = new_line(text)
+        if not self._report or not self._message:
+            self.logged.append(line["text"])
+        elif self._message._job:
+            self._report(self._message, line)
+
+    @functools.cached_property
+    def logged(self) -> list[str]:
+        """In a test, what `log` was given."""
+        return []
 
     def _workflow(self) -> str:
         if not self.workflow:
@@ -319,7 +334,10 @@ class Declared(Generic[P]):
             message._last_attempt = min(last, message._last_attempt or last)
 
     @contextmanager
-    def _sorting_errors(self, message: Message) -> Iterator[None]:
+    def _running(self, job: BaseJob[Any], message: Message) -> Iterator[None]:
+        """Directs `JobLogHandler` to the job, and notes an error that is not to be retried."""
+        outer = running_log.get()
+        running_log.set(job.log)
         try:
             yield
         except (DeadLetter, Postpone, RetryAfter, Sleep):
@@ -331,6 +349,10 @@ class Declared(Generic[P]):
             )
             message._gives_up = isinstance(error, give_up_on) or not isinstance(error, retry_on)
             raise
+        finally:
+            # A token would be refused if the garbage collector closes an abandoned coroutine.
+            if running_log.get() == job.log:
+                running_log.set(outer)
 
     def _handle(self, message: Message, report: Report) -> Awaitable[None] | None:
         """Runs one attempt, and leaves its result in the message."""
@@ -399,5 +421,5 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
                 await message._confirm_start()
             return self._keep(message, await self._function(job, **arguments))
 
-        with self._sorting_errors(message):
+        with self._running(job, message):
             await _middleware.run_async(self._client._middleware, job, run)

@@ -1,8 +1,9 @@
-"""A worker for named jobs: it picks their functions, sends their results and progress, and logs them."""
+"""A worker for named jobs: it picks their functions, sends their results, progress and logs."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import logging
 import re
@@ -18,6 +19,7 @@ import msgspec
 from . import _job_queues, _job_schedules
 from ._errors import LanewayError, Postpone
 from ._job_functions import Declared, function_for
+from ._job_log import DeliveryLog
 from ._message import Message
 from ._starts import Starts
 from ._tasks import start_as_task
@@ -30,6 +32,7 @@ from ._worker.outcomes import Failed
 from ._worker.source import Rejections, Settlement, Verb, is_undecided
 
 if TYPE_CHECKING:
+    from . import _wire as wire
     from ._async import AsyncClient
 
 _log = logging.getLogger("laneway.jobs")
@@ -61,7 +64,7 @@ class JobSource(MessageSource):
         self.limits_in_flight = False
         self.prunes_schedules = False
         self._lease = 0
-        # The progress that is still to be sent.
+        # The progress that is still to be sent. It is empty if only the job's log is.
         self._progress: dict[Message, bytes] = {}
         # Keeps a failure, or newer progress, from overtaking a request with progress.
         self._progress_turn = asyncio.Lock()
@@ -149,8 +152,12 @@ class JobSource(MessageSource):
         self._is_prepared = True
 
     def report(self, message: Message, progress: bytes) -> None:
-        self._progress[message] = progress
-        if not self._reporter:
+        """Without `progress`, it sends the job's log, unless its outcome will."""
+        if progress:
+            self._progress[message] = progress
+        elif not message._ended:
+            self._progress.setdefault(message, b"")
+        if self._progress and not self._reporter:
             self._reporter = self._transport.spawn(self._keep_reporting())
 
     async def _keep_reporting(self) -> None:
@@ -165,7 +172,7 @@ class JobSource(MessageSource):
 
     async def _flush_progress(self, settlements: Sequence[Settlement]) -> dict[Settlement, LanewayError]:
         """Progress needs the lease, so it goes first. Returns the settlements that must wait for theirs."""
-        messages = [each.message for each in settlements if each.message in self._progress]
+        messages = [each.message for each in settlements if self._progress.get(each.message)]
         errors = await self._send_progress(messages) if messages else {}
         deferred = {}
         for each in settlements:
@@ -183,10 +190,7 @@ class JobSource(MessageSource):
             sent = {each: self._progress[each] for each in messages if each in self._progress}
             if not sent:
                 return {}
-            changes = [
-                {"receipt": each._receipt, "visibilityTimeout": self._lease, "progress": msgspec.Raw(text)}
-                for each, text in sent.items()
-            ]
+            changes = [self._change(each, progress) for each, progress in sent.items()]
             again = {}
             for message, rejection in zip(sent, await in_halves(changes, self._post_progress), strict=True):
                 if rejection and is_undecided(rejection):
@@ -194,9 +198,19 @@ class JobSource(MessageSource):
                     continue
                 if self._progress.get(message) is sent[message]:
                     del self._progress[message]
+                    if message._log and message._log.has_new_lines:
+                        self.report(message, b"")
                 if rejection and rejection.code == "receipt_expired":
                     self.on_lost(message)
             return again
+
+    def _change(self, message: Message, progress: bytes) -> wire.VisibilityChange:
+        change: wire.VisibilityChange = {"receipt": message._receipt, "visibilityTimeout": self._lease}
+        if progress:
+            change["progress"] = msgspec.Raw(progress)
+        if message._log:
+            change["log"] = message._log.take()
+        return change
 
     async def _post_progress(self, changes: Sequence[object]) -> Rejections:
         try:
@@ -328,6 +342,15 @@ class JobRunner:
     def _handle(self, message: Message) -> Any:
         return function_for(message, self._jobs)._handle(message, self._report)
 
-    def _report(self, message: Message, progress: bytes) -> None:
-        if self._loop:
-            self._loop.call_soon_threadsafe(self.source.report, message, progress)
+    def _report(self, message: Message, report: bytes | wire.DeliveryLogLine) -> None:
+        if not self._loop:
+            return
+        if isinstance(report, bytes):
+            self._loop.call_soon_threadsafe(self.source.report, message, report)
+        elif self.source.hints.get("keepsLogs"):
+            # Two threads may write the first line.
+            log = message._log or vars(message).setdefault("_log", DeliveryLog())
+            if log.add(report):
+                # The loop is closed if the job has outlived its client.
+                with contextlib.suppress(RuntimeError):
+                    self._loop.call_soon_threadsafe(self.source.report, message, b"")

@@ -6,6 +6,7 @@ import logging
 import re
 from typing import Any
 
+from ._job_log import JobLogHandler
 from ._message import Message
 
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
@@ -18,11 +19,15 @@ class _Formatter(logging.Formatter):
         return "  " + text.replace("\n", "\n  ")
 
 
-def set_up_logging() -> None:
+def set_up_logging(captures: bool = False) -> None:
     handler, log = logging.StreamHandler(), logging.getLogger("laneway")
     handler.setFormatter(_Formatter("%(asctime)s %(levelname)s %(message)s"))
     # This changes nothing if the modules have configured logging.
-    logging.basicConfig(handlers=[handler])
+    logging.basicConfig(handlers=[handler], level=logging.INFO if captures else None)
+    if captures and not any(isinstance(each, JobLogHandler) for each in logging.root.handlers):
+        capture = JobLogHandler()
+        capture.setFormatter(logging.Formatter("%(levelname)s %(name)s: %(message)s"))
+        logging.root.addHandler(capture)
     if not log.level:
         log.setLevel(logging.INFO)
     # The one line of each attempt replaces the worker's own remarks on a job.

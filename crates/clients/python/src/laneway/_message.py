@@ -16,6 +16,7 @@ from ._pickles import with_default_fields
 
 if TYPE_CHECKING:
     from . import _wire as wire
+    from ._job_log import DeliveryLog
 
 
 UNPARSED: Any = object()
@@ -60,10 +61,11 @@ class Message:
     # The worker reads this copy, because a handler may keep a `failure` of its own on the message.
     _failure: BaseException | None = None
 
-    # Only a worker of named jobs sets these: the broker's record, the result as JSON, when the attempt
-    # began and ended, and the job's own limits.
+    # Only a worker of named jobs sets these: the broker's record, the result as JSON, the log, when the
+    # attempt began and ended, and the job's own limits.
     _job: Mapping[str, Any] | None = None
     _result = b""
+    _log: DeliveryLog | None = None
     _started = _ended = 0.0
     _timeout: float | None = None
     _on_timeout: OnTimeout | None = None

@@ -1,8 +1,8 @@
 """Runs jobs in child processes, one at a time in each, while the parent keeps their leases.
 
 They exchange lines of JSON over a socket. The parent sends what to import, and then jobs. For each job the
-child sends `started`, any number of `progress`, and its `result` or `failure` with its `memory`. Before the
-function of a last attempt it also sends `confirm`, and waits for an empty line.
+child sends `started`, any number of `progress` and `log`, and its `result` or `failure` with its `memory`.
+Before the function of a last attempt it also sends `confirm`, and waits for an empty line.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from ._message import Message
 from ._worker.outcomes import Failed, fail
 
 if TYPE_CHECKING:
+    from . import _wire as wire
     from ._async import AsyncClient
 
 _log = logging.getLogger("laneway")
@@ -62,6 +63,7 @@ class ProcessOptions:
     start_timeout: float
     jobs_max: int | None
     memory_mib_max: int | None
+    captures_logs: bool = False
 
 
 def _line(**fields: object) -> bytes:
@@ -142,7 +144,11 @@ class ProcessRunner(JobRunner):
         super().__init__(client, queue, jobs)
         self.source.isolates_suspects = False
         self._setup = _line(
-            path=sys.path, modules=options.modules, serves_all=options.serves_all, queue=queue
+            path=sys.path,
+            modules=options.modules,
+            serves_all=options.serves_all,
+            queue=queue,
+            captures_logs=options.captures_logs,
         )
         self._options = options
         self._guard = _Guard()
@@ -232,8 +238,12 @@ class ProcessRunner(JobRunner):
                     raise Postpone(_PAUSE_SECONDS) from None
 
     async def _outcome(self, child: _Child, message: Message) -> dict[str, Any]:
-        while "progress" in (line := await child.read()):
-            if line["receipt"] == message._receipt:
+        while "receipt" in (line := await child.read()):
+            if line["receipt"] != message._receipt:
+                continue
+            if "log" in line:
+                self._report(message, line["log"])
+            else:
                 self.source.report(message, line["progress"].encode())
         return line
 
@@ -273,14 +283,20 @@ def serve(descriptor: int) -> None:
     """A child's main function."""
     _follow_parent()
     os.set_inheritable(descriptor, False)
-    channel, turn = socket.socket(fileno=descriptor), threading.Lock()
+    # A signal handler may log while its thread holds the lock.
+    channel, turn, pid = socket.socket(fileno=descriptor), threading.RLock(), os.getpid()
 
     def send(**fields: object) -> None:
         with turn:
             channel.sendall(_line(**fields))
 
-    def report(message: Message, progress: bytes) -> None:
-        send(progress=progress.decode(), receipt=message._receipt)
+    def report(message: Message, value: bytes | wire.DeliveryLogLine) -> None:
+        if isinstance(value, bytes):
+            send(progress=value.decode(), receipt=message._receipt)
+        # Nothing reads between jobs, and the writes of a forked process could mix with this one's.
+        elif not message._ended and os.getpid() == pid:
+            with contextlib.suppress(OSError):
+                send(log=value, receipt=message._receipt)
 
     def confirm() -> None:
         send(confirm=True)
@@ -294,7 +310,7 @@ def serve(descriptor: int) -> None:
         setup = json.loads(lines.readline())
         sys.path[:] = setup["path"]
         jobs = find_jobs(setup["modules"], setup["serves_all"])[setup["queue"]]
-        set_up_logging()
+        set_up_logging(setup["captures_logs"])
         for line in lines:
             request = json.loads(line)
             message = Message(**request["message"])
@@ -304,6 +320,7 @@ def serve(descriptor: int) -> None:
                 message._confirm_start = confirm_async if job._is_async else confirm
             send(started=True)
             send(**_attempt(job, message, report, loop), memory=_resident_bytes())
+            message._ended = time.monotonic()
             if not multiprocessing.connection.wait([channel], _django.IDLE_SECONDS):
                 _django.close_idle_connections()
         _django.close_idle_connections()

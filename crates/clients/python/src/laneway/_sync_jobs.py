@@ -233,7 +233,7 @@ class JobFunction(Declared[P], Generic[P, R]):
                 return self._keep(message, run_coroutine(message, lambda: result))
             return self._keep(message, result)
 
-        with self._sorting_errors(message):
+        with self._running(job, message):
             _middleware.run(self._client._middleware, job, run)
 
 

@@ -1,4 +1,4 @@
-/** The program of a child process. Its arguments are the parent's process id and the modules. It runs one job at a time. */
+/** The program of a child process. Its arguments are the parent's process id, `--capture-logs` as a boolean, and the modules. It runs one job at a time. */
 
 import { Worker } from 'node:worker_threads';
 
@@ -9,11 +9,15 @@ import { findJob } from '../job/worker.js';
 import { Delivery } from '../message.js';
 import { callTraced } from '../tracing.js';
 import { detailsOf } from '../worker/details.js';
+import { countLines, hasNewLines } from '../worker/job-log.js';
+import { captureConsole, runningLog } from './capture.js';
 import { flushSends, loadModules } from './modules.js';
 import { type Assignment, type Instruction, type Report, encodeThrown } from './protocol.js';
 
 /** Keeps a tight loop from filling the channel. */
 const PROGRESS_INTERVAL_MS = 50;
+/** So many lines of an interval go at once, in case the job then hangs or crashes. */
+const PROMPT_LINES_MAX = 10;
 /** A process that is about to exit can write only as much as the channel takes at once. */
 const ERROR_CHARS_MAX = 1_024;
 /** It has its own thread, because a handler may block the main one for ever. Windows keeps the id of a dead parent. */
@@ -40,7 +44,7 @@ function confirmStart(): Promise<void> {
   return new Promise((resolve) => (onConfirmed = resolve));
 }
 
-async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
+async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolean): Promise<void> {
   const delivery = new Delivery(assignment, assignment.receipt);
   let confirmed: Promise<void> | undefined;
   if (assignment.job?.confirmStart) delivery.confirmStart = () => (confirmed ??= confirmStart());
@@ -51,7 +55,17 @@ async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
     report({ laneway: 'progress', progress: unsent });
     [unsent, sentAt] = [undefined, performance.now()];
   };
-  const timer = setInterval(flush, PROGRESS_INTERVAL_MS);
+  const sendLog = (): void => {
+    if (!isRunning || !hasNewLines(delivery)) return;
+    report({ laneway: 'log', log: delivery.log });
+    delivery.linesSent = countLines(delivery);
+  };
+  let [lines, linesSince] = [0, -Infinity];
+  const onLine = (): void => {
+    if (performance.now() - linesSince >= PROGRESS_INTERVAL_MS) [lines, linesSince] = [0, performance.now()];
+    if (++lines <= PROMPT_LINES_MAX) sendLog();
+  };
+  const timer = setInterval(() => (flush(), sendLog()), PROGRESS_INTERVAL_MS);
   const save = (progress: string): void => {
     unsent = progress;
     if (performance.now() - sentAt >= PROGRESS_INTERVAL_MS) flush();
@@ -60,20 +74,23 @@ async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
   try {
     await callTraced(async () => {
       const job = findJob(queue, delivery);
-      const running = new RunningJob(queue.context.transport, job, delivery, save);
-      outcome = { laneway: 'returned', result: await job.execute(delivery, running) };
+      const running = new RunningJob(queue.context.transport, job, delivery, save, onLine);
+      const execute = (): Promise<string | undefined> => job.execute(delivery, running);
+      const result = capturesLogs ? runningLog.run((text) => running.log(text), execute) : execute();
+      outcome = { laneway: 'returned', result: await result };
     }, delivery);
   } catch (error) {
     outcome = { laneway: 'threw', thrown: encodeThrown(error) };
   }
   clearInterval(timer);
   flush();
+  sendLog();
   isRunning = false;
   report({ laneway: 'memory', bytes: process.memoryUsage.rss() });
   report(outcome);
 }
 
-async function main([parent, ...modules]: string[]): Promise<void> {
+async function main([parent, captures, ...modules]: string[]): Promise<void> {
   new Worker(WATCHDOG, { eval: true, workerData: Number(parent), execArgv: [], env: {} }).unref();
   // A service manager signals every process, and the parent decides when its children stop.
   for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => undefined);
@@ -87,13 +104,14 @@ async function main([parent, ...modules]: string[]): Promise<void> {
     if (process.platform !== 'win32') process.on('exit', () => process.kill(-process.pid, 'SIGKILL'));
     void flushSends().finally(() => process.exit());
   });
+  if (captures === 'true') captureConsole();
   const { queues } = await loadModules(modules);
   process.on('message', (instruction: Instruction) => {
     if (instruction === 'confirmed') return onConfirmed?.();
     const queue = queues.get(instruction.queue);
     if (!queue) throw new Error(`the modules no longer have jobs for the queue ${JSON.stringify(instruction.queue)}`);
     report({ laneway: 'started' });
-    void run(queue, instruction);
+    void run(queue, instruction, captures === 'true');
   });
   report({ laneway: 'ready' });
 }

@@ -22,6 +22,7 @@ export interface PoolOptions {
   /** A child is replaced after this many jobs, or after a job that leaves it with more resident memory. */
   readonly jobsMax: number;
   readonly memoryBytesMax: number;
+  readonly capturesLogs: boolean;
 }
 
 /** It starts children on demand, so the worker's concurrency bounds their number. */
@@ -75,7 +76,7 @@ export class Pool {
 
   #take(): Child {
     for (let child = this.#idle.pop(); child; child = this.#idle.pop()) if (child.isAlive) return child;
-    const child = new Child(this.#modules, this.#options.startTimeoutMs);
+    const child = new Child(this.#modules, this.#options);
     this.#children.add(child);
     void child.ended.then(() => this.#children.delete(child));
     return child;
@@ -101,9 +102,9 @@ class Child {
   #uncaught: { text: string; details: ErrorDetails } | undefined;
   #waiter: { resolve(result: string | undefined): void; reject(error: Error): void } | undefined;
 
-  constructor(modules: readonly string[], startTimeoutMs: number) {
+  constructor(modules: readonly string[], { startTimeoutMs, capturesLogs }: PoolOptions) {
     // In a group of its own it misses a terminal's Ctrl-C, and the programs that it starts can be killed with it.
-    this.#process = fork(join(__dirname, 'child.js'), [String(process.pid), ...modules], {
+    this.#process = fork(join(__dirname, 'child.js'), [String(process.pid), String(capturesLogs), ...modules], {
       cwd: START_FOLDER,
       detached: HAS_GROUPS,
       // JSON could not carry a bigint.
@@ -133,14 +134,25 @@ class Child {
   }
 
   run(delivery: Delivery<string>): Promise<string | undefined> {
-    const { id, queue, lane, body, data, attempt, attributes, job, receipt } = delivery;
+    const { id, queue, lane, body, data, attempt, attributes, job, receipt, keepsLog } = delivery;
     this.#delivery = delivery;
     this.jobs++;
     this.hasStarted = false;
     this.#uncaught = undefined;
     return new Promise((resolve, reject) => {
       this.#waiter = { resolve, reject };
-      this.#process.send({ id, queue, lane, body, data, attempt, attributes, job, receipt } satisfies Assignment);
+      this.#process.send({
+        id,
+        queue,
+        lane,
+        body,
+        data,
+        attempt,
+        attributes,
+        job,
+        receipt,
+        keepsLog,
+      } satisfies Assignment);
     });
   }
 
@@ -177,6 +189,7 @@ class Child {
     else if (report.laneway === 'started') this.hasStarted = true;
     else if (report.laneway === 'confirm') this.#confirmStart();
     else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
+    else if (report.laneway === 'log' && this.#delivery) this.#delivery.log = report.log;
     else if (report.laneway === 'memory') this.memoryBytes = report.bytes;
     else if (report.laneway === 'uncaught') this.#uncaught = report;
     else if (report.laneway === 'returned') this.#waiter?.resolve(report.result);

@@ -6,7 +6,7 @@ import { type ErrorDetails, detailsOf, withDetails } from '../worker/details.js'
 
 export type Assignment = Pick<
   Delivery<string>,
-  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt'
+  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog'
 >;
 
 /** `confirmed` is the response to a child's `confirm`: it may call the job's handler. */
@@ -23,6 +23,7 @@ export interface Thrown {
 export type Report =
   | { readonly laneway: 'ready' | 'started' | 'confirm' }
   | { readonly laneway: 'progress'; readonly progress: string }
+  | { readonly laneway: 'log'; readonly log: Delivery<string>['log'] }
   | { readonly laneway: 'memory'; readonly bytes: number }
   | { readonly laneway: 'returned'; readonly result: string | undefined }
   | { readonly laneway: 'uncaught'; readonly text: string; readonly details: ErrorDetails }

@@ -6,6 +6,7 @@ import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
 import { sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
+import { addLine } from '../worker/job-log.js';
 import { type JobCall, checkCall } from './call.js';
 import { WorkflowHandle } from './handles.js';
 import { parseGuarded } from './integers.js';
@@ -43,14 +44,22 @@ export interface Job {
   readonly signal: AbortSignal;
   /** Sets a JSON value of up to 4 KiB. The latest one is sent at most once a second, and when the attempt ends. */
   progress(value: unknown): void;
+  /** A handler's job always has it. To call it without `?.`, annotate the job as a `LoggingJob`. */
+  log?(text: unknown): void;
   /** The results of the succeeded jobs of a step, in the order in which they were added. `R` is not checked. */
   results<R = unknown>(step: string): Promise<R[]>;
   /** Adds any number of jobs to its own step or a later one, and returns how many had a key that the step lacked. */
   add(step: string, calls: KeyedCalls): Promise<number>;
 }
 
+/** What a handler gets. */
+export interface LoggingJob extends Job {
+  /** Adds a line of up to 4 KiB to the job's log, which keeps its last 16 KiB. It never throws. */
+  log(text: unknown): void;
+}
+
 /** @internal */
-export class RunningJob implements Job {
+export class RunningJob implements LoggingJob {
   readonly id: string;
   readonly name: string | undefined;
   readonly queue: string;
@@ -65,8 +74,15 @@ export class RunningJob implements Job {
   readonly #transport: Transport;
   readonly #delivery: Delivery<string>;
   readonly #save: (progress: string) => void;
+  readonly #onLine: (() => void) | undefined;
 
-  constructor(transport: Transport, declared: Declared, delivery: Delivery<string>, save: (progress: string) => void) {
+  constructor(
+    transport: Transport,
+    declared: Declared,
+    delivery: Delivery<string>,
+    save: (progress: string) => void,
+    onLine?: () => void,
+  ) {
     this.id = delivery.job?.id ?? delivery.id;
     this.name = delivery.attributes.job;
     this.queue = delivery.queue;
@@ -81,6 +97,7 @@ export class RunningJob implements Job {
     this.#transport = transport;
     this.#delivery = delivery;
     this.#save = save;
+    this.#onLine = onLine;
   }
 
   get signal(): AbortSignal {
@@ -92,6 +109,11 @@ export class RunningJob implements Job {
     if (text === undefined) return;
     this.lastProgress = value;
     if (this.#delivery.job) this.#save(text);
+  }
+
+  log(text: unknown): void {
+    addLine(this.#delivery, text);
+    this.#onLine?.();
   }
 
   async results<R>(step: string): Promise<R[]> {

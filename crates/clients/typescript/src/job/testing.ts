@@ -2,10 +2,11 @@
 
 import { exactCodec } from '../codec.js';
 import { checkOptions, invalid } from '../errors.js';
+import { lineOf } from '../worker/job-log.js';
 import type { JobCall } from './call.js';
-import { type Job, encodeValue, keyedCalls } from './context.js';
+import { type Job, type LoggingJob, encodeValue, keyedCalls } from './context.js';
 
-export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'results' | 'add'>> {
+export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'log' | 'results' | 'add'>> {
   /** What `job.results` returns for each step. */
   results?: Record<string, unknown[]>;
 }
@@ -13,10 +14,12 @@ export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'results' 
 export interface TestJob extends Job {
   /** The jobs that the handler has added, by step and key. */
   readonly added: Record<string, Record<string, JobCall>>;
+  /** What the handler has given to `log`. */
+  readonly logged?: string[];
 }
 
 /** The second argument of a job's `run`. */
-export function testJob(fields: TestJobFields = {}): TestJob {
+export function testJob(fields: TestJobFields = {}): TestJob & LoggingJob {
   checkOptions('testJob', fields, [
     'id',
     'name',
@@ -33,7 +36,8 @@ export function testJob(fields: TestJobFields = {}): TestJob {
     'results',
   ]);
   const { results = {}, ...given } = fields;
-  const job: TestJob = {
+  const logged: string[] = [];
+  const job: TestJob & LoggingJob = {
     id: undefined,
     attempt: 1,
     sleeps: 0,
@@ -44,6 +48,8 @@ export function testJob(fields: TestJobFields = {}): TestJob {
     signal: new AbortController().signal,
     ...given,
     added: {},
+    logged,
+    log: (text) => void logged.push(lineOf(text)),
     progress(value) {
       // A test job has no client, so it takes what any client would.
       if (encodeValue(exactCodec, 'progress', value) !== undefined) Object.assign(job, { lastProgress: value });

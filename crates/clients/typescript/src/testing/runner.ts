@@ -164,7 +164,10 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     progress,
     maxAttempts: sent.options.maxAttempts as number | undefined,
   };
-  const delivery = new Delivery({ ...sent, body, data: codec.decode(body), attempt: ++sent.attempts, job: record }, '');
+  const delivery = new Delivery(
+    { ...sent, body, data: codec.decode(body), attempt: ++sent.attempts, job: record, keepsLog: true },
+    '',
+  );
   let state: typeof sent.state = 'succeeded';
   sent.state = 'running';
   try {
@@ -179,6 +182,15 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     }
   }
   entry.progress = delivery.progress ?? entry.progress;
+  if (delivery.log) {
+    const { lines = [], dropped = 0 } = entry.log ?? {};
+    const added = delivery.log.lines.map(({ atMs, text }) => ({
+      at: new Date(atMs).toISOString(),
+      attempt: delivery.attempt,
+      text,
+    }));
+    entry.log = { lines: [...lines, ...added], dropped: dropped + delivery.log.dropped };
+  }
   // It may have been cancelled meanwhile.
   if (sent.state === 'running') sent.state = state;
 }

@@ -194,6 +194,7 @@ function statusOfJob(entry: Entry): wire.Job {
   return {
     ...{ id, messageId: id, queue, name, state, attempts, sentAt, workflow, step },
     ...(isSleeping(entry) && { sleeping: true }),
+    ...(entry.log && { log: entry.log }),
     result: exactCodec.decode(result ?? 'null'),
     progress: exactCodec.decode(progress ?? 'null'),
     error: error === undefined ? null : textOf(error),

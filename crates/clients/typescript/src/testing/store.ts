@@ -39,6 +39,7 @@ export interface Entry {
   /** JSON text, so that each client reads it with its own codec. */
   result?: string | undefined;
   progress?: string | undefined;
+  log?: wire.JobLog;
   signal?: string | undefined;
   hasUnseenWake?: boolean;
   sleeps?: number;

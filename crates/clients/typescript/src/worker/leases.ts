@@ -1,6 +1,7 @@
 /** Renews the leases of all batches that a worker holds, and reports those that end. */
 
 import type { Transport } from '../transport.js';
+import { hasNewLines } from './job-log.js';
 import type { Batch, Source } from './source.js';
 
 /** How often a worker calls `tick`. */
@@ -61,7 +62,9 @@ export class Leases<R> {
     const due = new Map<object, Batch<R>[]>();
     for (const [batch, receive] of this.#held) {
       if (now + TICK_MS >= batch.expiresAt && !batch.current?.outlastsOutage) this.#events.lost(batch);
-      const hasProgress = batch.current?.progress !== undefined && !batch.cancelled && !batch.settling;
+      const { current } = batch;
+      const hasNews = current && (current.progress !== undefined || hasNewLines(current));
+      const hasProgress = hasNews && !batch.cancelled && !batch.settling;
       if (now < batch.renewAt && !(hasProgress && now >= batch.progressAt)) continue;
       if (hasProgress) batch.progressAt = now + PROGRESS_INTERVAL_MS;
       const batches = due.get(receive);

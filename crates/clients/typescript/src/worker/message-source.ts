@@ -8,6 +8,7 @@ import { remember } from '../remember.js';
 import { isTooLarge, sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import type {
+  DeliveryLog,
   JobSleep,
   Routes,
   Nack,
@@ -19,6 +20,7 @@ import type {
 } from '../wire.js';
 import { sendWithDetails } from './details.js';
 import { identify } from './identity.js';
+import { countLines, hasNewLines, logOf, sendWithLogs } from './job-log.js';
 import { LostReceives } from './lost-receives.js';
 import {
   type Batch,
@@ -38,7 +40,7 @@ import { TUNING } from './tuning.js';
 const DELAY_SECONDS_MAX = 12 * 3600;
 /** For a job whose result or sleep was refused, in a queue without a dead-letter queue. */
 const REFUSED_DELAY_SECONDS = 60;
-/** Keeps the results in one request to a few megabytes. */
+/** Keeps the results and logs in one request to a few megabytes. */
 const RESULT_CHARS_PER_WEIGHT = TUNING.resultBytesMax / REQUEST_WEIGHT_MAX;
 /** How long a job's failure waits for a renewal with earlier progress, whose node may hang. */
 const STALE_PROGRESS_WAIT_MS = 5_000;
@@ -122,15 +124,18 @@ export class MessageSource implements Source<string> {
 
   weight(batch: Batch<string>): number {
     let weight = (batch.ending ? batch.deliveries.length : batch.completed) - batch.confirmed;
-    for (let at = batch.confirmed; at < batch.completed; at++)
-      weight += Math.floor((batch.deliveries[at]?.result?.length ?? 0) / RESULT_CHARS_PER_WEIGHT);
+    for (let at = batch.confirmed; at < batch.completed + (batch.ending ? 1 : 0); at++) {
+      const delivery = batch.deliveries[at];
+      weight += Math.floor(((delivery?.result?.length ?? 0) + (delivery?.log?.bytes ?? 0)) / RESULT_CHARS_PER_WEIGHT);
+    }
     return weight;
   }
 
   async receive(receive: Receive<string>, headers?: Record<string, string>): Promise<Received<string>> {
     const { acks, prefetch, waitMs, node, signal } = receive;
     const { ack } = encode(acks);
-    const hasResults = ack.receipts.some(({ result }) => result !== undefined);
+    const hasLogs = ack.receipts.some(({ log }) => log);
+    const hasResults = hasLogs || ack.receipts.some(({ result }) => result !== undefined);
     const json = JSON.stringify({
       maxMessages: receive.limit,
       onePerGroup: receive.onePerGroup || undefined,
@@ -140,15 +145,17 @@ export class MessageSource implements Source<string> {
       prefetch,
     } satisfies Routes['POST /v1/queues/{id}/receive']['body']);
     try {
-      const { body, text } = await this.#lost.track((ids) =>
-        this.#transport.exchange('POST /v1/queues/{id}/receive', {
-          parameter: this.queue,
-          body: hasResults ? `${json.slice(0, -1)},"results":[${ack.receipts.map(ackItem).join()}]}` : json,
-          headers: { ...WANT_HINTS, ...this.identity, ...headers, ...ids },
-          waitMs,
-          node,
-          signal,
-        }),
+      const { body, text } = await sendWithLogs(hasLogs, (withLogs) =>
+        this.#lost.track((ids) =>
+          this.#transport.exchange('POST /v1/queues/{id}/receive', {
+            parameter: this.queue,
+            body: hasResults ? `${json.slice(0, -1)},"results":[${ackItems(ack.receipts, withLogs).join()}]}` : json,
+            headers: { ...WANT_HINTS, ...this.identity, ...headers, ...ids },
+            waitMs,
+            node,
+            signal,
+          }),
+        ),
       );
       const { hints } = body;
       if (hints && performance.now() < this.#plainUntil) hints.mayPrefetchJobs = false;
@@ -157,7 +164,7 @@ export class MessageSource implements Source<string> {
       const results = body.acks?.map((result) => (result.error?.code === 'payload_too_large' ? undefined : result));
       const verdicts = ack.judge(Array<Verdict>(acks.length).fill('ok'), results);
       return {
-        deliveries: body.messages.map((message) => this.#delivery(message)),
+        deliveries: body.messages.map((message) => this.#delivery(message, hints?.keepsLogs === true)),
         bytes: text.length,
         hints,
         verdicts,
@@ -210,7 +217,7 @@ export class MessageSource implements Source<string> {
     const sendFailures = (items: Items<Nack>, route: `POST /v1/queues/{id}/${'nack' | 'dead-letter'}`): Promise<void> =>
       send(items, (body) =>
         sendWithDetails(body.receipts, body.receipts.length > 1, (receipts) =>
-          transport.request(route, { parameter, body: { receipts } }),
+          post(receipts, (body) => transport.request(route, { parameter, body })),
         ),
       );
     await Promise.all([
@@ -225,23 +232,26 @@ export class MessageSource implements Source<string> {
   }
 
   async renew(batches: readonly Batch<string>[], node: number): Promise<Verdict[]> {
-    const items = new Items<string>();
-    const places: { batch: Batch<string>; index: number; progress: string | undefined }[] = [];
+    const items = new Items<Delivery<string>>();
+    const places: { batch: Batch<string>; index: number; progress: string | undefined; lines: number }[] = [];
     const sent = new Map<Delivery<string>, string>();
     for (const [owner, batch] of batches.entries()) {
       for (const [index, delivery] of batch.deliveries.entries()) {
         if (index < batch.confirmed) continue;
-        items.add(owner, this.#renewal(delivery));
+        items.add(owner, delivery);
         if (delivery.progress !== undefined) sent.set(delivery, delivery.progress);
         // Progress that an earlier renewal can overwrite does not count as stored.
-        places.push({ batch, index, progress: this.#hasStaleRenewal(delivery) ? undefined : delivery.progress });
+        const progress = this.#hasStaleRenewal(delivery) ? undefined : delivery.progress;
+        places.push({ batch, index, progress, lines: countLines(delivery) });
       }
     }
     if (sent.size > 0) this.#progressInFlight.set(sent, performance.now());
     const results = await this.#extend(items.receipts, node).finally(() => this.#progressInFlight.delete(sent));
-    for (const [at, { batch, index, progress }] of places.entries()) {
+    for (const [at, { batch, index, progress, lines }] of places.entries()) {
       const delivery = batch.deliveries[index];
-      if (delivery && results[at]?.ok && delivery.progress === progress) delivery.progress = undefined;
+      if (!delivery || !results[at]?.ok) continue;
+      if (delivery.progress === progress) delivery.progress = undefined;
+      delivery.linesSent = lines;
     }
     // An ack or a transaction can overtake a message's renewal, which is no loss of the lease.
     const relevant = places.map(({ batch, index }, at) =>
@@ -258,11 +268,14 @@ export class MessageSource implements Source<string> {
     const fail = (delivery: Delivery<string>, why: string): Promise<SettleResult> => {
       const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result ?? '')} bytes ${why}`;
       delivery.onAck?.(false);
-      return this.#failRefused(`job ${delivery.job?.id}`, delivery.receipt, error);
+      return this.#failRefused(`job ${delivery.job?.id}`, { receipt: delivery.receipt, log: logOf(delivery) }, error);
     };
     try {
-      const request = { parameter: this.queue, body: receiptsBody(deliveries.map(ackItem)) };
-      const { results } = await this.#transport.request('POST /v1/queues/{id}/ack', request);
+      const hasLogs = deliveries.some(({ log }) => log);
+      const { results } = await sendWithLogs(hasLogs, (withLogs) => {
+        const request = { parameter: this.queue, body: receiptsBody(ackItems(deliveries, withLogs)) };
+        return this.#transport.request('POST /v1/queues/{id}/ack', request);
+      });
       for (const [at, delivery] of deliveries.entries()) {
         const error = results[at]?.error;
         if (error?.code === 'payload_too_large') results[at] = await fail(delivery, `was refused: ${error.message}`);
@@ -278,10 +291,9 @@ export class MessageSource implements Source<string> {
   /** A suspect can come from a newer cluster than this queue's, which refuses a delay. The wait prevents a tight loop. */
   async #release(receipts: Release[]): Promise<SettleResponse> {
     try {
-      return await this.#transport.request('POST /v1/queues/{id}/release', {
-        parameter: this.queue,
-        body: { receipts },
-      });
+      return await post(receipts, (body) =>
+        this.#transport.request('POST /v1/queues/{id}/release', { parameter: this.queue, body }),
+      );
     } catch (error) {
       const { status } = error as LanewayError;
       if ((status !== 400 && status !== 409) || receipts.every((item) => typeof item === 'string')) throw error;
@@ -291,36 +303,46 @@ export class MessageSource implements Source<string> {
   }
 
   async #sleep(receipts: JobSleep[]): Promise<SettleResponse> {
-    const request = { parameter: this.queue, body: { receipts } };
-    const response = await this.#transport.request('POST /v1/queues/{id}/sleep', request).catch((error: unknown) => {
+    const response = await post(receipts, (body) =>
+      this.#transport.request('POST /v1/queues/{id}/sleep', { parameter: this.queue, body }),
+    ).catch((error: unknown) => {
       if (!(error instanceof NotFoundError)) throw error;
     });
     const results = response?.results ?? [];
-    for (const [at, { receipt }] of receipts.entries()) {
+    for (const [at, { receipt, log }] of receipts.entries()) {
       const error = results[at]?.error;
       if (response && error?.code !== 'invalid_request') continue;
       const why = error?.message ?? 'it needs release 0.7 of the broker';
-      results[at] = await this.#failRefused('a job', receipt, `cannot sleep: ${why}`);
+      results[at] = await this.#failRefused('a job', { receipt, log }, `cannot sleep: ${why}`);
     }
     return { results };
   }
 
   /** Another attempt would only be refused again. */
-  async #failRefused(job: string, receipt: string, error: string): Promise<SettleResult> {
+  async #failRefused(job: string, item: Pick<Nack, 'receipt' | 'log'>, error: string): Promise<SettleResult> {
     this.#transport.warn(`queue ${JSON.stringify(this.queue)}: ${job} failed with ${error}`);
     const delay = (await this.#attemptLimit()) === Infinity ? REFUSED_DELAY_SECONDS : undefined;
-    const request = { parameter: this.queue, body: { receipts: [{ receipt, error, delay }] } };
-    const { results } = await this.#transport.request(
-      `POST /v1/queues/{id}/${delay ? 'nack' : 'dead-letter'}`,
-      request,
+    const { results } = await post([{ ...item, error, delay }], (body) =>
+      this.#transport.request(`POST /v1/queues/{id}/${delay ? 'nack' : 'dead-letter'}`, {
+        parameter: this.queue,
+        body,
+      }),
     );
     return results[0] as SettleResult;
   }
 
-  #extend(renewals: readonly string[], node?: number): Promise<SettleResult[]> {
-    return sendSplitting(renewals, async (part) => {
-      const request = { parameter: this.queue, body: receiptsBody(part), node, headers: this.identity };
-      return (await this.#transport.request('POST /v1/queues/{id}/visibility', request)).results;
+  #extend(deliveries: readonly Delivery<string>[], node?: number): Promise<SettleResult[]> {
+    const renewals = deliveries.map((delivery) => ({
+      json: this.#renewal(delivery),
+      log: hasNewLines(delivery) ? logOf(delivery) : undefined,
+    }));
+    return sendSplitting(renewals, (part) => {
+      const hasLogs = part.some(({ log }) => log);
+      return sendWithLogs(hasLogs, async (withLogs) => {
+        const body = receiptsBody(part.map(({ json, log }) => (withLogs ? withLog(json, log) : json)));
+        const request = { parameter: this.queue, body, node, headers: this.identity };
+        return (await this.#transport.request('POST /v1/queues/{id}/visibility', request)).results;
+      });
     });
   }
 
@@ -359,14 +381,17 @@ export class MessageSource implements Source<string> {
       .flatMap(({ batch, from, to, ending }) => batch.deliveries.slice(from, ending ? to + 1 : to))
       .filter(({ progress }) => progress !== undefined);
     if (unsaved.length === 0) return settlements;
-    const results = await this.#extend(unsaved.map((delivery) => this.#renewal(delivery))).catch(() => []);
+    const results = await this.#extend(unsaved).catch(() => []);
     const retried = unsaved.filter(
       (delivery, at) => verdictOf(results[at]) === 'retry' && delivery.progressFailures++ < PROGRESS_RETRIES_MAX,
     );
     return settlements.filter(({ batch }) => !batch.deliveries.some((delivery) => retried.includes(delivery)));
   }
 
-  #delivery({ messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage): Delivery<string> {
+  #delivery(
+    { messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage,
+    keepsLogs: boolean,
+  ): Delivery<string> {
     const lane = groupId ?? undefined;
     return new Delivery(
       {
@@ -378,6 +403,7 @@ export class MessageSource implements Source<string> {
         attempt: receiveCount,
         attributes,
         job: job ?? undefined,
+        keepsLog: keepsLogs && Boolean(job),
       },
       receipt,
     );
@@ -413,33 +439,54 @@ function encode(settlements: readonly Settlement<string>[]): {
       if (delivery.transaction !== 'committed') items.ack.add(owner, delivery);
     }
     if (!ending) return;
-    const [receipt, ...later] = batch.deliveries.slice(to).map((delivery) => delivery.receipt);
-    if (receipt === undefined) return;
+    const [delivery, ...later] = batch.deliveries.slice(to);
+    if (!delivery) return;
+    const [receipt, log] = [delivery.receipt, logOf(delivery)];
     switch (ending.action) {
-      case 'release':
-        items.release.add(owner, ending.deferMs ? { receipt, delay: Math.ceil(ending.deferMs / 1000) } : receipt);
+      case 'release': {
+        const delay = ending.deferMs ? Math.ceil(ending.deferMs / 1000) : undefined;
+        items.release.add(owner, delay || log ? { receipt, delay, log } : receipt);
         break;
+      }
       case 'sleep':
-        items.sleep.add(owner, { receipt, delay: Math.ceil(ending.delayMs / 1000) });
+        items.sleep.add(owner, { receipt, delay: Math.ceil(ending.delayMs / 1000), log });
         break;
       case 'fail': {
         const delay = ending.delayMs && Math.min(Math.ceil(ending.delayMs / 1000), DELAY_SECONDS_MAX);
-        items.fail.add(owner, { receipt, error: ending.error, delay, ...ending.details });
+        items.fail.add(owner, { receipt, error: ending.error, delay, log, ...ending.details });
         break;
       }
       case 'deadLetter':
-        items.deadLetter.add(owner, { receipt, error: ending.error, ...ending.details });
+        items.deadLetter.add(owner, { receipt, error: ending.error, log, ...ending.details });
         break;
       default:
         ending satisfies never;
     }
-    for (const other of later) items.release.add(owner, other);
+    for (const other of later) items.release.add(owner, other.receipt);
   });
   return items;
 }
 
-function ackItem({ receipt, result }: Delivery<string>): string {
-  return result === undefined ? JSON.stringify(receipt) : `{"receipt":${JSON.stringify(receipt)},"result":${result}}`;
+function ackItems(deliveries: readonly Delivery<string>[], withLogs: boolean): string[] {
+  return deliveries.map((delivery) => {
+    const [receipt, log] = [JSON.stringify(delivery.receipt), withLogs ? logOf(delivery) : undefined];
+    if (delivery.result !== undefined) return withLog(`{"receipt":${receipt},"result":${delivery.result}}`, log);
+    return log ? withLog(`{"receipt":${receipt}}`, log) : receipt;
+  });
+}
+
+function withLog(json: string, log: DeliveryLog | undefined): string {
+  return log ? `${json.slice(0, -1)},"log":${JSON.stringify(log)}}` : json;
+}
+
+function post<T extends Release>(
+  items: T[],
+  send: (body: { receipts: T[] }) => Promise<SettleResponse>,
+): Promise<SettleResponse> {
+  const hasLog = (item: T): item is T & object => typeof item === 'object' && Boolean(item.log);
+  return sendWithLogs(items.some(hasLog), (withLogs) =>
+    send({ receipts: withLogs ? items : items.map((item) => (hasLog(item) ? { ...item, log: undefined } : item)) }),
+  );
 }
 
 function receiptsBody(items: readonly string[]): string {

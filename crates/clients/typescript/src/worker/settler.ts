@@ -134,5 +134,5 @@ export class Settler<R> {
 }
 
 function fitsReceive({ ending, deliveries }: Batch<unknown>, takesResults = false): boolean {
-  return !ending && deliveries.every(({ result, progress }) => !progress && (takesResults || !result));
+  return !ending && deliveries.every(({ result, progress, log }) => !progress && (takesResults || !(result || log)));
 }

@@ -42,7 +42,7 @@ export class Batch<R> {
   renewAt = 0;
   /** Renewals sent since the last successful one. */
   renewals = 0;
-  /** The earliest time at which a job's progress causes a renewal. */
+  /** The earliest time at which a job's progress or log causes a renewal. */
   progressAt = 0;
 
   constructor(first: Delivery<R>, lane: string | undefined) {

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 import math
 import secrets
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 # How soon a worker notices a change of its queue's retry policy.
 _RETRY_READ_SECONDS = 60
+# A request may get these for its logs alone.
+_LOG_REFUSALS = (400, 409, 413, 429, 507)
 
 
 class MessageSource:
@@ -65,22 +67,23 @@ class MessageSource:
             body["onePerGroup"] = True
         if prefetch:
             body["prefetch"] = prefetch
-        if settlements:
-            field = "results" if any(each.has_result for each in settlements) else "ack"
-            body[field] = [_entry(each) for each in settlements]
-        elif not prefetch:
+        if not settlements and not prefetch:
             body["waitTime"] = wait
-        seconds = wait + self._transport.settings.timeout
-        with self._receives.attempt() as ids:
-            response: wire.ReceiveResponse = await self._transport.request(
-                "POST",
-                f"{self._path}/receive",
-                msgspec.json.encode(body),
-                headers=self._headers | ids,
-                seconds=seconds,
-                wait=wait,
-                node=self._transport.nodes.after_current(offset),
-            )
+
+        async def receive(acks: Sequence[object]) -> Any:
+            field = "results" if dict in map(type, acks) else "ack"
+            with self._receives.attempt() as ids:
+                return await self._transport.request(
+                    "POST",
+                    f"{self._path}/receive",
+                    msgspec.json.encode(body | {field: acks} if acks else body),
+                    headers=self._headers | ids,
+                    seconds=wait + self._transport.settings.timeout,
+                    wait=wait,
+                    node=self._transport.nodes.after_current(offset),
+                )
+
+        response: wire.ReceiveResponse = await _send(receive, [_entry(each) for each in settlements])
         if response["messages"]:
             hints = response.get("hints") or NO_HINTS
             if self.has_retry_delay and not hints["needsBackoff"]:
@@ -114,10 +117,13 @@ class MessageSource:
             return [LanewayError("it needs release 0.7 of the broker", error.code)] * len(settlements)
 
     async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
-        body = msgspec.json.encode({"receipts": entries})
-        response: wire.SettleResponse = await self._transport.request(
-            "POST", f"{self._path}/{verb}", body, headers=self._headers, seconds=seconds
-        )
+        def post(receipts: Sequence[object]) -> Awaitable[Any]:
+            body = msgspec.json.encode({"receipts": receipts})
+            return self._transport.request(
+                "POST", f"{self._path}/{verb}", body, headers=self._headers, seconds=seconds
+            )
+
+        response: wire.SettleResponse = await _send(post, entries)
         return _rejections(response["results"])
 
     def _message(self, item: wire.ReceivedMessage) -> Message:
@@ -134,7 +140,31 @@ class MessageSource:
         return message
 
 
+async def _send(request: Callable[[Sequence[object]], Awaitable[Any]], entries: Sequence[object]) -> Any:
+    """Repeats a refused request without its logs, which must not hold up an outcome."""
+    try:
+        return await request(entries)
+    except LanewayError as error:
+        if error.status not in _LOG_REFUSALS or (plain := list(map(_without_log, entries))) == list(entries):
+            raise
+    return await request(plain)
+
+
+def _without_log(entry: object) -> object:
+    if not isinstance(entry, dict) or "log" not in entry:
+        return entry
+    rest = {name: value for name, value in entry.items() if name != "log"}
+    return rest if len(rest) > 1 else rest["receipt"]
+
+
 def _entry(settlement: Settlement) -> object:
+    entry = _outcome(settlement)
+    if not (log := settlement.message._log):
+        return entry
+    return (entry if isinstance(entry, dict) else {"receipt": entry}) | {"log": log.take()}
+
+
+def _outcome(settlement: Settlement) -> object:
     receipt, delay = settlement.message._receipt, math.ceil(settlement.delay or 0)
     match settlement.verb:
         case "ack":

@@ -13,7 +13,7 @@ from .._transport import backoff
 from .planner import Outcomes
 from .source import BatchLimit, Settlement, Source
 
-# The results of one request. The broker takes 16 MiB.
+# The results and logs of one request. The broker takes 16 MiB.
 RESULTS_BYTES_MAX = 8 << 20
 
 
@@ -90,7 +90,8 @@ class Settler:
             lane = settlement.message.lane
             mixes = not taken or self._source.mixes_verbs or settlement.verb == taken[0].verb
             if mixes and len(taken) < self.limit.count and room > 0 and lane not in passed_over:
-                room -= len(settlement.message._result)
+                log = settlement.message._log
+                room -= len(settlement.message._result) + (log.size if log else 0)
                 taken.append(settlement)
             else:
                 rest.append(settlement)
