@@ -393,6 +393,14 @@ export interface components {
       dryRun: boolean;
       nextCursor?: string | null;
     };
+    DeliveryLog: {
+      dropped?: number;
+      lines: components['schemas']['DeliveryLogLine'][];
+    };
+    DeliveryLogLine: {
+      atMs: number;
+      text: string;
+    };
     DeliveryMode: {
       busGroupsCount: number;
       hasQueueMode: boolean;
@@ -729,6 +737,7 @@ export interface components {
       heldBy?: string | null;
       id: string;
       lastError?: string | null;
+      log?: components['schemas']['JobLog'] | null;
       maxAttempts?: number | null;
       messageId: string;
       name?: string | null;
@@ -747,6 +756,7 @@ export interface components {
       workflow?: string | null;
     };
     JobAck: {
+      log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
       result?: unknown;
     };
@@ -769,6 +779,15 @@ export interface components {
     };
     /** @enum {string} */
     JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
+    JobLog: {
+      dropped: number;
+      lines: components['schemas']['JobLogLine'][];
+    };
+    JobLogLine: {
+      at: string;
+      attempt: number;
+      text: string;
+    };
     JobNameStats: {
       cancelled: number;
       error?: string | null;
@@ -795,6 +814,7 @@ export interface components {
     };
     JobSleep: {
       delay: number;
+      log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
     };
     /** @enum {string} */
@@ -1250,6 +1270,7 @@ export interface components {
       delay?: number | null;
       error?: string | null;
       errorClass?: string | null;
+      log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
       stack?: string | null;
     };
@@ -1939,11 +1960,13 @@ export interface components {
     Rejection: {
       error?: string | null;
       errorClass?: string | null;
+      log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
       stack?: string | null;
     };
     Release: {
       delay?: number | null;
+      log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
     };
     ReleaseRequest: {
@@ -2822,6 +2845,7 @@ export interface components {
       consumerGroup?: string | null;
     };
     VisibilityChange: {
+      log?: components['schemas']['DeliveryLog'] | null;
       progress?: unknown;
       receipt: string;
       visibilityTimeout: number;
@@ -2854,6 +2878,7 @@ export interface components {
     };
     WorkerHints: {
       acksTakeResults?: boolean;
+      keepsLogs?: boolean;
       mayPrefetch: boolean;
       mayPrefetchJobs?: boolean;
       needsBackoff: boolean;
@@ -3178,7 +3203,7 @@ export interface components {
         body: components['schemas']['SubscriptionRequest'];
         response: components['schemas']['SubscriptionResponse'];
       };
-      /** Delete the dead letters of a queue (required), optionally of one group */
+      /** Delete the dead letters of a queue, optionally of one group */
       'DELETE /api/v1/dlq': {
         query: {
           queue?: string;
@@ -4892,6 +4917,8 @@ export type DeleteGroupResponse = components['schemas']['DeleteGroupResponse'];
 export type DeleteQueueResponse = components['schemas']['DeleteQueueResponse'];
 export type DeletedMessages = components['schemas']['DeletedMessages'];
 export type DeletedRecords = components['schemas']['DeletedRecords'];
+export type DeliveryLog = components['schemas']['DeliveryLog'];
+export type DeliveryLogLine = components['schemas']['DeliveryLogLine'];
 export type DeliveryMode = components['schemas']['DeliveryMode'];
 export type DepthWithLaneCount = components['schemas']['DepthWithLaneCount'];
 export type DigestResponse = components['schemas']['DigestResponse'];
@@ -4945,6 +4972,8 @@ export type JobAckRequest = components['schemas']['JobAckRequest'];
 export type JobAttempt = components['schemas']['JobAttempt'];
 export type JobCounts = components['schemas']['JobCounts'];
 export type JobFailure = components['schemas']['JobFailure'];
+export type JobLog = components['schemas']['JobLog'];
+export type JobLogLine = components['schemas']['JobLogLine'];
 export type JobNameStats = components['schemas']['JobNameStats'];
 export type JobNames = components['schemas']['JobNames'];
 export type JobPage = components['schemas']['JobPage'];

@@ -295,6 +295,11 @@ class DeletedRecords(TypedDict):
     nextCursor: NotRequired[str | None]
 
 
+class DeliveryLogLine(TypedDict):
+    atMs: int
+    text: str
+
+
 class DeliveryMode(TypedDict):
     busGroupsCount: int
     hasQueueMode: bool
@@ -511,15 +516,6 @@ class IssuedKey(TypedDict):
     token: str
 
 
-class JobAck(TypedDict):
-    receipt: str
-    result: NotRequired[Any]
-
-
-class JobAckRequest(TypedDict):
-    receipts: list[str | JobAck]
-
-
 class JobAttempt(TypedDict):
     attempt: int
     endedAt: NotRequired[str | None]
@@ -532,9 +528,10 @@ class JobAttempt(TypedDict):
 JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted"]
 
 
-class JobSleep(TypedDict):
-    delay: int
-    receipt: str
+class JobLogLine(TypedDict):
+    at: str
+    attempt: int
+    text: str
 
 
 JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
@@ -872,18 +869,6 @@ MessageState: TypeAlias = Literal["visible", "inFlight", "delayed"]
 
 
 Missed: TypeAlias = Literal["latest", "all", "none"]
-
-
-class Nack(TypedDict):
-    delay: NotRequired[int | None]
-    error: NotRequired[str | None]
-    errorClass: NotRequired[str | None]
-    receipt: str
-    stack: NotRequired[str | None]
-
-
-class NackRequest(TypedDict):
-    receipts: list[Nack]
 
 
 class NamespaceRow(TypedDict):
@@ -1267,16 +1252,6 @@ class ReceiptsRequest(TypedDict):
     receipts: list[str]
 
 
-class ReceiveRequest(TypedDict):
-    ack: NotRequired[list[str]]
-    maxMessages: NotRequired[int | None]
-    onePerGroup: NotRequired[bool]
-    prefetch: NotRequired[int]
-    results: NotRequired[list[str | JobAck]]
-    visibilityTimeout: NotRequired[int | None]
-    waitTime: NotRequired[int | None]
-
-
 class ReceivedJob(TypedDict):
     confirmStart: NotRequired[bool]
     expiries: NotRequired[int | None]
@@ -1335,22 +1310,6 @@ class RefreshResponse(TypedDict):
     engine: str
     refreshed: bool
     success: bool
-
-
-class Rejection(TypedDict):
-    error: NotRequired[str | None]
-    errorClass: NotRequired[str | None]
-    receipt: str
-    stack: NotRequired[str | None]
-
-
-class Release(TypedDict):
-    delay: NotRequired[int | None]
-    receipt: str
-
-
-class ReleaseRequest(TypedDict):
-    receipts: list[str | Release]
 
 
 class ReplayDestination(TypedDict):
@@ -1523,10 +1482,6 @@ class SettleResult(TypedDict):
     error: NotRequired[ErrorDetail | None]
     ok: bool
     receipt: str
-
-
-class SleepRequest(TypedDict):
-    receipts: list[JobSleep]
 
 
 SplitState: TypeAlias = Literal["pending", "running", "done"]
@@ -2075,16 +2030,6 @@ class UnattendedBacklog(TypedDict):
     consumerGroup: NotRequired[str | None]
 
 
-class VisibilityChange(TypedDict):
-    progress: NotRequired[Any]
-    receipt: str
-    visibilityTimeout: int
-
-
-class VisibilityRequest(TypedDict):
-    receipts: list[VisibilityChange]
-
-
 WaitingFor: TypeAlias = Literal[
     "time",
     "retry",
@@ -2115,6 +2060,7 @@ class WorkerFigures(TypedDict):
 
 class WorkerHints(TypedDict):
     acksTakeResults: NotRequired[bool]
+    keepsLogs: NotRequired[bool]
     mayPrefetch: bool
     mayPrefetchJobs: NotRequired[bool]
     needsBackoff: bool
@@ -2296,10 +2242,6 @@ class DeadLetterList(TypedDict):
     total: int
 
 
-class DeadLetterRequest(TypedDict):
-    receipts: list[Rejection]
-
-
 class DeadLetterTask(TypedDict):
     action: TaskAction
     dryRun: bool
@@ -2319,6 +2261,11 @@ class DeadLetterTask(TypedDict):
 class DeadLetterTasks(TypedDict):
     missingPartitions: NotRequired[list[str]]
     tasks: list[DeadLetterTask]
+
+
+class DeliveryLog(TypedDict):
+    dropped: NotRequired[int]
+    lines: list[DeliveryLogLine]
 
 
 class DepthWithLaneCount(TypedDict):
@@ -2433,35 +2380,14 @@ class HeadResult(TypedDict):
     head: StuckLane
 
 
-class Job(TypedDict):
-    arguments: NotRequired[str | None]
-    argumentsTruncated: NotRequired[bool]
-    attempts: int
-    dueAt: NotRequired[str | None]
-    duration: NotRequired[float | None]
-    endedAt: NotRequired[str | None]
-    error: NotRequired[str | None]
-    groupId: NotRequired[str | None]
-    hasDeadLetter: NotRequired[bool]
-    heldBy: NotRequired[str | None]
-    id: str
-    lastError: NotRequired[str | None]
-    maxAttempts: NotRequired[int | None]
-    messageId: str
-    name: NotRequired[str | None]
-    progress: NotRequired[Any]
-    queue: str
-    reason: NotRequired[JobFailure | None]
+class JobAck(TypedDict):
+    log: NotRequired[DeliveryLog | None]
+    receipt: str
     result: NotRequired[Any]
-    sentAt: str
-    sleeping: NotRequired[bool]
-    startedAt: NotRequired[str | None]
-    state: JobState
-    step: NotRequired[str | None]
-    timeline: NotRequired[list[JobAttempt]]
-    waitingFor: NotRequired[JobWait | None]
-    worker: NotRequired[str | None]
-    workflow: NotRequired[str | None]
+
+
+class JobAckRequest(TypedDict):
+    receipts: list[str | JobAck]
 
 
 class JobCounts(TypedDict):
@@ -2469,6 +2395,11 @@ class JobCounts(TypedDict):
     priorities: list[PriorityCounts]
     scheduled: int
     throttledBy: list[WaitingFor]
+
+
+class JobLog(TypedDict):
+    dropped: int
+    lines: list[JobLogLine]
 
 
 class JobNameStats(TypedDict):
@@ -2492,10 +2423,10 @@ class JobNames(TypedDict):
     windowSeconds: int
 
 
-class JobPage(TypedDict):
-    jobs: list[Job]
-    missingPartitions: NotRequired[list[str]]
-    nextCursor: NotRequired[str | None]
+class JobSleep(TypedDict):
+    delay: int
+    log: NotRequired[DeliveryLog | None]
+    receipt: str
 
 
 class KeyLimits(TypedDict):
@@ -2652,6 +2583,19 @@ class MetricsReport(TypedDict):
     storage: StorageStatus
     syncSeconds: HistogramMetrics
     uptime: float
+
+
+class Nack(TypedDict):
+    delay: NotRequired[int | None]
+    error: NotRequired[str | None]
+    errorClass: NotRequired[str | None]
+    log: NotRequired[DeliveryLog | None]
+    receipt: str
+    stack: NotRequired[str | None]
+
+
+class NackRequest(TypedDict):
+    receipts: list[Nack]
 
 
 class NamespaceList(TypedDict):
@@ -2849,6 +2793,16 @@ class QuotaList(TypedDict):
     projects: list[ProjectQuotas]
 
 
+class ReceiveRequest(TypedDict):
+    ack: NotRequired[list[str]]
+    maxMessages: NotRequired[int | None]
+    onePerGroup: NotRequired[bool]
+    prefetch: NotRequired[int]
+    results: NotRequired[list[str | JobAck]]
+    visibilityTimeout: NotRequired[int | None]
+    waitTime: NotRequired[int | None]
+
+
 class ReceiveResponse(TypedDict):
     acks: NotRequired[list[SettleResult]]
     hints: NotRequired[WorkerHints | None]
@@ -2885,6 +2839,24 @@ class RedrivePage(TypedDict):
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
     redrives: list[Redrive]
+
+
+class Rejection(TypedDict):
+    error: NotRequired[str | None]
+    errorClass: NotRequired[str | None]
+    log: NotRequired[DeliveryLog | None]
+    receipt: str
+    stack: NotRequired[str | None]
+
+
+class Release(TypedDict):
+    delay: NotRequired[int | None]
+    log: NotRequired[DeliveryLog | None]
+    receipt: str
+
+
+class ReleaseRequest(TypedDict):
+    receipts: list[str | Release]
 
 
 class ReplayResponse(TypedDict):
@@ -2938,6 +2910,10 @@ class SendResponse(TypedDict):
 
 class SettleResponse(TypedDict):
     results: list[SettleResult]
+
+
+class SleepRequest(TypedDict):
+    receipts: list[JobSleep]
 
 
 class StatusFigures(TypedDict):
@@ -3127,6 +3103,17 @@ class TransactionResponse(TypedDict):
     version: NotRequired[int]
 
 
+class VisibilityChange(TypedDict):
+    log: NotRequired[DeliveryLog | None]
+    progress: NotRequired[Any]
+    receipt: str
+    visibilityTimeout: int
+
+
+class VisibilityRequest(TypedDict):
+    receipts: list[VisibilityChange]
+
+
 class WorkerMetrics(TypedDict):
     bucketMinutes: int
     missingPartitions: NotRequired[list[str]]
@@ -3195,6 +3182,10 @@ class ClusterOverview(TypedDict):
     workflowWarnings: NotRequired[list[WorkflowWarning]]
 
 
+class DeadLetterRequest(TypedDict):
+    receipts: list[Rejection]
+
+
 class FetchResponse(TypedDict):
     entries: list[FetchedEntry]
 
@@ -3242,6 +3233,44 @@ GrowthResponse = TypedDict(
         "waitingFor": NotRequired[str | None],
     },
 )
+
+
+class Job(TypedDict):
+    arguments: NotRequired[str | None]
+    argumentsTruncated: NotRequired[bool]
+    attempts: int
+    dueAt: NotRequired[str | None]
+    duration: NotRequired[float | None]
+    endedAt: NotRequired[str | None]
+    error: NotRequired[str | None]
+    groupId: NotRequired[str | None]
+    hasDeadLetter: NotRequired[bool]
+    heldBy: NotRequired[str | None]
+    id: str
+    lastError: NotRequired[str | None]
+    log: NotRequired[JobLog | None]
+    maxAttempts: NotRequired[int | None]
+    messageId: str
+    name: NotRequired[str | None]
+    progress: NotRequired[Any]
+    queue: str
+    reason: NotRequired[JobFailure | None]
+    result: NotRequired[Any]
+    sentAt: str
+    sleeping: NotRequired[bool]
+    startedAt: NotRequired[str | None]
+    state: JobState
+    step: NotRequired[str | None]
+    timeline: NotRequired[list[JobAttempt]]
+    waitingFor: NotRequired[JobWait | None]
+    worker: NotRequired[str | None]
+    workflow: NotRequired[str | None]
+
+
+class JobPage(TypedDict):
+    jobs: list[Job]
+    missingPartitions: NotRequired[list[str]]
+    nextCursor: NotRequired[str | None]
 
 
 class LanePage(TypedDict):

@@ -234,7 +234,7 @@ def post_api_v1_consumer_groups_group_subscription(
 def delete_api_v1_dlq(
     *, queue: str | None = None, consumer_group: str | None = None
 ) -> Request[PurgeDeadLettersResponse]:
-    """Delete the dead letters of a queue (required), optionally of one group"""
+    """Delete the dead letters of a queue, optionally of one group"""
     return Request("DELETE", "/api/v1/dlq", [], {"queue": queue, "consumerGroup": consumer_group})
 
 
