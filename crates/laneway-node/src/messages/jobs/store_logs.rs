@@ -24,14 +24,11 @@ use crate::budget;
 use crate::messages::leader::{Apply, Leader};
 use crate::messages::payloads::write_block;
 use crate::messages::sealing::is_sealed_body;
-use crate::messages::{Messages, Queue, QueueRef, Receipt, SettleError};
+use crate::messages::{ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError};
 use crate::routing::AtLeader;
 
-/// The outcomes in a request wait no longer for its logs, as when a leader is silent.
-const WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// A job's progress and its outcome may both bring a log, and one of them then writes again.
-const WRITES_MAX: usize = 2;
+/// A write is repeated if its leader fails, or if the job's progress and its outcome bring logs at once.
+const WRITES_MAX: usize = 3;
 
 /// All that a delivery has logged so far.
 #[derive(Debug)]
@@ -55,15 +52,17 @@ impl Messages {
             // A full node leaves the logs out rather than let the outcomes wait.
             let _grant = budget::reserve_exactly(bytes as u64).now_or_never()?.ok()?;
             for _ in 0..WRITES_MAX {
-                logs = self.write_logs(&queue, logs).await?;
+                logs = self.write_logs(&queue, logs).await;
             }
             Some(())
         };
-        Box::pin(async move { drop(tokio::time::timeout(WAIT_MAX, store).await) })
+        // A log outlasts an election, for which its outcome would have to wait anyway.
+        let wait = Duration::from_millis(self.replicas.limits.leader_wait_ms);
+        Box::pin(async move { drop(tokio::time::timeout(wait, store).await) })
     }
 
-    /// Returns the logs whose frames another request may have replaced meanwhile.
-    async fn write_logs(&self, queue: &Queue, logs: Vec<DeliveryLog>) -> Option<Vec<DeliveryLog>> {
+    /// Returns the logs that are worth another write.
+    async fn write_logs(&self, queue: &Queue, logs: Vec<DeliveryLog>) -> Vec<DeliveryLog> {
         let frames = Vec::from_iter(logs.iter().map(|log| self.next_frame(queue, log)));
         let frames = join_all(frames).await.into_iter().enumerate();
         let frames = BTreeMap::from_iter(frames.filter_map(|(at, frame)| Some((at, frame?))));
@@ -82,10 +81,14 @@ impl Messages {
             Apply::new(queue, None, Operation::Control(ControlOp::StoreLogs(new))).with_blob(blob)
         };
         let results = self.apply_to_receipts(&changed, vec![Ok(()); logs.len()], command);
-        let results = results.await.ok()?.into_iter().zip(logs);
-        let overtaken =
-            results.filter(|(it, _)| matches!(it, Err(SettleError::Rejected(ReceiptError::Superseded))));
-        Some(overtaken.map(|(_, log)| log).collect())
+        let results =
+            (results.await).unwrap_or_else(|error| vec![Err(SettleError::Failed(error)); logs.len()]);
+        let repeats = results.into_iter().zip(logs).filter(|(result, _)| match result {
+            Err(SettleError::Rejected(why)) => *why == ReceiptError::Superseded,
+            Err(SettleError::Failed(error)) => error.code == ErrorCode::OutcomeUnknown,
+            _ => false,
+        });
+        repeats.map(|(_, log)| log).collect()
     }
 
     /// The place of the job's frame, and what replaces it. `None` if nothing is new, or on any failure.

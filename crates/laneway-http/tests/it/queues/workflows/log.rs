@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use laneway_node::FeatureLevel;
+use laneway_node::internal::test_util::TestCluster;
 
 use super::*;
 
@@ -137,5 +138,22 @@ async fn log_that_cannot_be_stored_does_not_fail_its_ack() {
             let job = job_of(broker, &message).await;
             assert_eq!(json!([job["state"], job["log"]]), json!(["succeeded", null]));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_of_an_ack_outlasts_the_crash_of_its_leader() {
+    let mut cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
+    create(&Broker::serve(cluster.node(0)).await, json!({"name": "q"})).await;
+    // One of the three is the leader when it crashes.
+    for at in 0..3 {
+        let broker = &Broker::serve(cluster.node((at + 1) % 3)).await;
+        let message = start_job(broker).await;
+        cluster.crash(at).await;
+        let results = settle(broker, "q/ack", json!([entry(&message, &["last"])])).await;
+        assert_eq!(results[0]["ok"], true);
+        assert_eq!(job_of(broker, &message).await["log"]["lines"][0]["text"], "last");
+        cluster.start_node(at).await;
+        cluster.ready().await;
     }
 }
