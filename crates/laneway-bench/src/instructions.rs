@@ -25,7 +25,7 @@ const RECORDED: [(&str, f64); 8] = [
     ("a lane push", 131_000.0),
     ("a message send", 139_000.0),
     ("a receive and its ack", 300_000.0),
-    ("a message of a backlog, drained in batches of 100", f64::INFINITY),
+    ("a message of a backlog, drained in batches of 100", 29_600.0),
     ("a job, from its send until its result is read", 604_000.0),
     ("a lane push on three nodes, with 64 senders", 136_000.0),
 ];
