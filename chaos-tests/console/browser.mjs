@@ -65,7 +65,7 @@ export class Tab {
   /**
    * Follows one of a queue's badges under "Needs attention".
    * @param {string} queue
-   * @param {string} reason
+   * @param {string | RegExp} reason
    */
   async attend(queue, reason) {
     await this.page.locator('[data-key=attention] li', { hasText: queue }).getByRole('link', { name: reason }).click();

@@ -118,7 +118,7 @@ export async function night(cluster, tab) {
   await until(async () => (await cluster.api('/v1/dead-letters?kind=message&queue=billing-dead')).deadLetters === 1);
 
   await ask('what did this job log', async () => {
-    await tab.attend('invoice', 'invoice');
+    await tab.attend('invoice', /^invoice$/);
     await row('initech').first().getByRole('link', { name: 'invoice' }).click();
     for (const line of LOG) await tab.sees(line, 'section:has(h2:text-is("Log"))');
   });
@@ -143,7 +143,7 @@ export async function night(cluster, tab) {
   await tab.audit('failing-names');
 
   await ask('run all of these again', async () => {
-    await tab.attend('invoice', 'invoice');
+    await tab.attend('invoice', /^invoice$/);
     await tab.confirm('Run all now', 'End the backoff of 4 jobs');
     assert.equal(await count('name=invoice&state=ready'), 4);
   });
@@ -157,7 +157,7 @@ export async function night(cluster, tab) {
   });
 
   await ask('cancel them', async () => {
-    await tab.attend('invoice', 'invoice');
+    await tab.attend('invoice', /^invoice$/);
     await tab.click('button', 'Cancel all');
     await tab.sees('Cancel 5 jobs', 'dialog');
     await tab.audit('cancel-jobs');
