@@ -363,7 +363,7 @@ impl Messages {
     pub(crate) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
         self.require_records().await?;
         let read = ReadJob(project.to_owned(), id);
-        let found = if self.has_details() {
+        let found = if self.confirm_details().await? {
             self.router
                 .at_slot(id.slot(), ReadFullJob(read))
                 .await?

@@ -202,7 +202,7 @@ impl Messages {
             .map(|placed| placed.job.outgoing.job)
             .find(JobRequest::is_set);
         self.require_job_fields(asked.unwrap_or_default()).await?;
-        let has_details = asked.is_some() || self.has_details();
+        let has_details = asked.is_some() || self.confirm_details().await?;
         for _ in 0..VALIDATIONS_MAX {
             let Some(queues) = self.queues_of(jobs).await? else {
                 continue;

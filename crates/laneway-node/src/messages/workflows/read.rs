@@ -97,7 +97,7 @@ impl Messages {
                 limit: page.limit,
                 bytes_max: grant.bytes(),
             };
-            let found = if self.has_details() {
+            let found = if self.confirm_details().await? {
                 self.router
                     .at_slot(id.slot(), ReadFullStep(read))
                     .await?
