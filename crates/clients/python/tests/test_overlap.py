@@ -1,5 +1,6 @@
 """Requests that must not wait for each other."""
 
+import re
 import threading
 
 from conftest import WAIT, Proxy, Queue, each_kind, wait_until
@@ -11,23 +12,32 @@ def is_receive(request):
     return "/receive" in request.path or "/pop/" in request.path
 
 
+def size_of(receive):
+    found = re.search(r'(?:batch=|"maxMessages":)(\d+)', receive.path + receive.body.decode())
+    return int(found[1]) if found else 1
+
+
 @each_kind
 def test_spare_handlers_wait_neither_for_an_open_receive_nor_for_acks(client, proxy, kind, name):
     direct, handled, thawed = Queue(client, kind, name), [], threading.Event()
 
     def respond(request):
-        third = list(filter(is_receive, proxy.requests))[2:3]
-        if request in third or "/ack" in request.path:
+        # Receives arrive in any order, and under a backlog one of them asks for all spare handlers.
+        small = [each for each in list(filter(is_receive, proxy.requests))[1:] if size_of(each) <= 8]
+        if (small and request is small[0]) or "/ack" in request.path:
             thawed.wait(2 * WAIT)
         return request.forward()
 
     proxy.respond = respond
+    # An idle worker has only one poll, so the first must not end empty.
+    direct.fill([0], lane="0")
     with (
         laneway.Client(proxy.url, timeout=2 * WAIT) as proxied,
         Queue(proxied, kind, name).working(handled.append, concurrency=16),
     ):
         try:
-            for n in range(4):
+            wait_until(lambda: handled)
+            for n in range(1, 4):
                 direct.fill([n], lane=str(n))
                 wait_until(lambda n=n: len(handled) > n)
         finally:
