@@ -102,14 +102,13 @@ impl Workflow {
         let (cluster, request) = (&self.cluster, &self.request);
         let jobs = request.steps.iter().flat_map(|step| &step.jobs);
         let queues = jobs.map(|job| job.queue.as_str()).collect();
-        let create = || async move {
-            // Without a key, the request id makes a retry safe.
-            let id = &unique_id();
-            let attempt =
-                |client: Client| async move { client.with_request_id(id).create_workflow(request).await };
-            cluster.request(attempt).await
-        };
-        let created = cluster.creating_queues(queues, create).await?;
+        // All attempts share one id, because one at a frozen node may arrive after the queues are created.
+        let id = &unique_id();
+        let attempt =
+            move |client: Client| async move { client.with_request_id(id).create_workflow(request).await };
+        let created = cluster
+            .creating_queues(queues, || cluster.request(attempt))
+            .await?;
         let mut handle = cluster.workflow_handle(&created.id);
         handle.is_duplicate = request.key.is_some() && created.duplicate == Some(true);
         Ok(handle)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use laneway_client::Expiry::Forever;
-use laneway_client::{Client, Cluster};
+use laneway_client::{Client, Cluster, Step};
 use serde_json::json;
 
 use super::{HOUR, ends, message};
@@ -57,24 +57,42 @@ async fn late_send_is_repeated_only_while_a_node_is_silent() {
     assert_eq!(ends(sent).await.unwrap().offset, 0);
 }
 
-#[tokio::test]
-async fn first_job_creates_its_queue_and_keeps_its_key_after_a_lost_response() {
+/// Loses the first response from `path`, and expects two repeats under the same key.
+async fn assert_keeps_its_key(path: &'static str, request: impl AsyncFnOnce(Cluster)) {
     let (_dir, broker, ..) = start().await;
     let (proxy, cluster) = balanced(&broker.url).await;
     let (record, keys) = std::sync::mpsc::channel();
     let mut actions = [Action::LoseResponse].into_iter();
     proxy.set_rule(move |text, _| {
         let key = text.lines().find(|line| line.starts_with("idempotency-key"));
-        let Some(key) = key.filter(|_| text.contains("/messages")) else {
+        let Some(key) = key.filter(|_| text.contains(path)) else {
             return Action::Forward;
         };
         record.send(key.to_owned()).unwrap();
         actions.next().unwrap_or(Action::Forward)
     });
-    let job = cluster.message_queue("q").job::<u8, u8>("echo");
-    ends(job.send(&7)).await.unwrap();
+    ends(request(cluster)).await;
     let keys: Vec<_> = keys.try_iter().collect();
     assert_eq!(keys, vec![keys[0].clone(); 3]);
+}
+
+#[tokio::test]
+async fn first_job_creates_its_queue_and_keeps_its_key_after_a_lost_response() {
+    assert_keeps_its_key("/messages", async |cluster| {
+        let job = cluster.message_queue("q").job::<u8, u8>("echo");
+        job.send(&7).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn first_workflow_creates_its_queue_and_keeps_its_key_after_a_lost_response() {
+    assert_keeps_its_key("/workflows", async |cluster| {
+        let job = cluster.message_queue("q").job::<u8, u8>("echo");
+        let workflow = cluster.workflow().step(Step::new("only", [job.call(&7)]));
+        workflow.start().await.unwrap();
+    })
+    .await;
 }
 
 #[tokio::test]
