@@ -53,6 +53,9 @@ impl Messages {
             let _grant = budget::reserve_exactly(bytes as u64).now_or_never()?.ok()?;
             for _ in 0..WRITES_MAX {
                 logs = self.write_logs(&queue, logs).await;
+                if logs.is_empty() {
+                    break;
+                }
             }
             Some(())
         };
