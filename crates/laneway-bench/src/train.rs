@@ -4,9 +4,10 @@ use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::library::Library;
+use crate::library_jobs::{Kind, LibraryJobs};
 use crate::messages::MessageQueues;
 use crate::table::WORKLOADS;
-use crate::workload::Workload;
+use crate::workload::{CYCLE, Workload};
 use crate::{Args, state, tls, topics};
 
 /// Each push has a log entry and a sync of its own.
@@ -24,6 +25,8 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         training.record(name, workload.run(&cluster, &messages, args.window()).await);
         training.record(name, workload.run(&cluster, &library, args.window()).await);
     }
+    let jobs = LibraryJobs::new(lanes.clone(), Kind::Jobs)?;
+    training.record("named jobs", CYCLE.run(&cluster, &jobs, args.window()).await);
     training.record(
         "lone pushes",
         LONE_PUSH.run(&cluster, &lanes, args.window()).await,
