@@ -1,6 +1,7 @@
 //! The instructions that nodes spend on a request, counted by callgrind. The counts vary far less than times
 //! on a busy machine. The kernel's share is not counted.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,16 +19,21 @@ use crate::cluster::{Cluster, SETTLE};
 use crate::laneway::Laneway;
 use crate::messages::MessageQueues;
 
-/// What `--check` compares with: the counts of a plain release build for x86-64 Linux.
-const RECORDED: [(&str, f64); 8] = [
-    ("an idle second", 467_000.0),
-    ("an empty request", 21_000.0),
-    ("a lane push", 131_000.0),
-    ("a message send", 139_000.0),
-    ("a receive and its ack", 300_000.0),
-    ("a message of a backlog, drained in batches of 100", 29_600.0),
-    ("a job, from its send until its result is read", 604_000.0),
-    ("a lane push on three nodes, with 64 senders", 136_000.0),
+/// What `--check` compares with. It is not compiled in, so new counts need no new profile-guided binary.
+const RECORDED: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/benchmarks/instructions.json"
+);
+
+const ROWS: [&str; 8] = [
+    "an idle second",
+    "an empty request",
+    "a lane push",
+    "a message send",
+    "a receive and its ack",
+    "a message of a backlog, drained in batches of 100",
+    "a job, from its send until its result is read",
+    "a lane push on three nodes, with 64 senders",
 ];
 
 const GROWTH_MAX: f64 = 1.1;
@@ -44,6 +50,9 @@ pub(crate) struct Options {
     /// Fail if a count exceeds the recorded one by a tenth.
     #[arg(long)]
     check: bool,
+    /// Record these counts for later checks.
+    #[arg(long, conflicts_with = "check")]
+    record: bool,
     /// Keep the profiles in this folder, for `callgrind_annotate`.
     #[arg(long)]
     profiles: Option<PathBuf>,
@@ -56,15 +65,21 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
+    let text = fs::read_to_string(RECORDED).with_context(|| format!("cannot read {RECORDED}"))?;
+    let mut recorded: BTreeMap<&str, u64> = serde_json::from_str(&text)?;
     let mut counts = one_node(args, options).await?;
     if !options.one_node {
         counts.push(three_nodes(args, options).await?);
     }
     let mut table = String::from("| Work | Instructions | Recorded |\n| --- | --- | --- |\n");
     let mut has_grown = false;
-    for ((work, recorded), count) in RECORDED.into_iter().zip(counts) {
-        table += &format!("| {work} | {count:.0} | {recorded:.0} |\n");
-        has_grown |= count > recorded * GROWTH_MAX;
+    for (work, count) in ROWS.into_iter().zip(counts) {
+        let before = recorded.insert(work, count.round() as u64).unwrap_or_default();
+        table += &format!("| {work} | {count:.0} | {before} |\n");
+        has_grown |= count > before as f64 * GROWTH_MAX;
+    }
+    if options.record {
+        fs::write(RECORDED, serde_json::to_string_pretty(&recorded)? + "\n")?;
     }
     ensure!(
         !(options.check && has_grown),

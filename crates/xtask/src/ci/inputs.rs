@@ -15,7 +15,8 @@ use crate::repo;
 /// What every compilation reads. Every crate's manifest counts too, because cargo unifies their features.
 const BUILD_FILES: [&str; 3] = [".cargo/", "Cargo.lock", "rust-toolchain.toml"];
 
-/// A path here stands for all files whose path starts with it.
+/// A path here stands for all files whose path starts with it. One after a `!` is an exception to the
+/// other paths.
 #[derive(Clone, Copy)]
 pub(crate) enum Inputs<'a> {
     /// The whole tree, except these paths.
@@ -24,6 +25,8 @@ pub(crate) enum Inputs<'a> {
     Programs(&'a [&'a str], &'a [&'a str]),
     /// The crates that this package's tests compile, and these paths.
     Tests(&'a str, &'a [&'a str]),
+    /// Each of these.
+    All(&'a [Inputs<'a>]),
 }
 
 /// The working tree at one moment.
@@ -75,15 +78,24 @@ impl Tree {
             Inputs::Without(paths) => (BTreeSet::new(), paths),
             Inputs::Programs(packages, paths) => (self.crates(packages, false)?, paths),
             Inputs::Tests(package, paths) => (self.crates(&[package], true)?, paths),
+            Inputs::All(all) => {
+                return all
+                    .iter()
+                    .try_fold(command.to_owned(), |hash, inputs| self.hash(*inputs, &hash));
+            }
         };
         let is_input = |file: &str| {
-            let is_in = |paths: &[&str]| paths.iter().any(|path| file.starts_with(path));
+            let is_in = |paths: &[&str]| {
+                let mut exceptions = paths.iter().filter_map(|path| path.strip_prefix('!'));
+                paths.iter().any(|path| file.starts_with(path))
+                    && !exceptions.any(|path| file.starts_with(path))
+            };
             let mut in_crates = crates.iter().flat_map(|dir| Path::new(file).strip_prefix(dir));
             let is_listed = is_in(paths) || is_in(&BUILD_FILES) || file.ends_with("Cargo.toml");
             match inputs {
                 Inputs::Without(_) => !is_in(paths),
                 Inputs::Programs(..) => is_listed || in_crates.any(|rest| !rest.starts_with("tests")),
-                Inputs::Tests(..) => is_listed || in_crates.next().is_some(),
+                _ => is_listed || in_crates.next().is_some(),
             }
         };
         let mut hasher = Xxh3::new();
@@ -138,7 +150,7 @@ mod tests {
         };
         let all = [
             Inputs::Without(&["docs/"]),
-            Inputs::Programs(&["sim"], &["driver"]),
+            Inputs::Programs(&["sim"], &["driver", "!driver/other"]),
             Inputs::Tests("sim", &[]),
         ];
         for (file, counts) in [
@@ -146,6 +158,7 @@ mod tests {
             ("Cargo.lock", [true, true, true]),
             ("http/Cargo.toml", [true, true, true]),
             ("driver.rs", [true, true, false]),
+            ("driver/other.rs", [true, false, false]),
             ("sim/tests/it.rs", [true, false, true]),
             ("rig/src/lib.rs", [true, false, true]),
             ("seed/src/lib.rs", [true, false, false]),
@@ -154,6 +167,12 @@ mod tests {
         ] {
             let differs = all.map(|inputs| hash(inputs, file, 1) != hash(inputs, file, 2));
             assert_eq!(differs, counts, "{file}");
+            let both = Inputs::All(&all[1..]);
+            assert_eq!(
+                hash(both, file, 1) != hash(both, file, 2),
+                counts[1] || counts[2],
+                "{file}"
+            );
         }
     }
 }

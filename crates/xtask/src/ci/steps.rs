@@ -3,7 +3,7 @@
 use super::Phase::{Background, Build, Heavy, Light, Lint, Package, Quiet, Source};
 use super::Program::{Cargo, Disturb, FullTest, Inspect, Measure, Release, Test, Xtask};
 use super::Step;
-use super::inputs::Inputs::{self, Programs, Without};
+use super::inputs::Inputs::{self, All, Programs, Without};
 use crate::dist;
 
 /// For steps that run the manual's examples. The pages that give figures are written last, and have none.
@@ -19,16 +19,32 @@ const MANUAL: Inputs = Without(&[
     "crates/xtask/mutants/",
 ]);
 const CODE: Inputs = Without(&["CHANGELOG.md", "README.md", "docs/", "crates/xtask/mutants/"]);
-/// For steps that run neither the Python nor the TypeScript library. The flood reads a table of the tests.
+/// For steps that run neither the Python nor the TypeScript library.
 const BROKER: Inputs = Programs(
     &["laneway-server", "laneway-bench", "chaos-tests"],
     &[
         "cluster-config/",
-        "crates/laneway-server/tests/it/flood/",
         "crates/xtask/scripts/",
         "crates/xtask/src/",
+        "!crates/xtask/src/dist",
+        "!crates/xtask/src/mutants",
+        "!crates/xtask/src/release",
     ],
 );
+/// For steps that run those libraries, but no tests of the Rust crates.
+const LIBRARIES: Inputs = All(&[BROKER, Programs(&[], &["crates/clients/"])]);
+/// For steps that run the packaged binary. They read the recorded instructions, and a table of the tests.
+const PACKAGED: Inputs = All(&[
+    BROKER,
+    dist::BINARY_INPUTS,
+    Programs(
+        &[],
+        &[
+            "crates/laneway-server/tests/it/flood/",
+            "docs/benchmarks/instructions.json",
+        ],
+    ),
+]);
 const SIMULATION: Inputs = Programs(
     &["laneway-sim"],
     &[
@@ -91,14 +107,14 @@ pub(super) const RELEASE: &[Step] = &[
     Step::new("licenses", Source, Xtask("licenses")),
     BUILD,
     Step::new("test", Heavy, FullTest("--no-fail-fast")).reading(MANUAL),
-    Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(CODE),
-    Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(CODE),
-    Step::new("clients", Heavy, Xtask("clients --nodes 3")).reading(CODE),
+    Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(LIBRARIES),
+    Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(LIBRARIES),
+    Step::new("clients", Heavy, Xtask("clients --nodes 3")).reading(LIBRARIES),
     Step::new("celery", Heavy, Xtask("celery")).reading(MANUAL),
     Step::new("frameworks", Heavy, Xtask("frameworks")).reading(MANUAL),
-    Step::new("faults", Heavy, Xtask("libraries --only faults")).reading(CODE),
-    Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(CODE),
-    Step::new("workers", Heavy, Xtask("libraries --only workers")).reading(CODE),
+    Step::new("faults", Heavy, Xtask("libraries --only faults")).reading(LIBRARIES),
+    Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(LIBRARIES),
+    Step::new("workers", Heavy, Xtask("libraries --only workers")).reading(LIBRARIES),
     Step::new("upgrade", Heavy, Xtask("upgrade")).reading(CODE),
     Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")).reading(BROKER),
     Step::new(
@@ -106,12 +122,12 @@ pub(super) const RELEASE: &[Step] = &[
         Heavy,
         Xtask("bench exactly-once --jobs 3000 --kills 9"),
     )
-    .reading(CODE),
+    .reading(LIBRARIES),
     Step::new("scale", Heavy, Xtask("chaos scale")).reading(BROKER),
     Step::new("backup", Heavy, Xtask("chaos backup")).reading(BROKER),
-    Step::new("monitoring", Light, Xtask("monitoring")).reading(CODE),
+    Step::new("monitoring", Light, Xtask("monitoring")).reading(LIBRARIES),
     Step::new("sleeping", Heavy, Xtask("chaos sleeping")).reading(BROKER),
-    Step::new("ageing", Light, Xtask("chaos ageing")).reading(CODE),
+    Step::new("ageing", Light, Xtask("chaos ageing")).reading(LIBRARIES),
     // Every other build has test features on, which could hide an error in what the packages are built from.
     Step::new(
         "default-features",
@@ -155,15 +171,15 @@ pub(super) const RELEASE: &[Step] = &[
     .reading(CODE),
     // Each mutant has its own inputs.
     Step::new("mutants", Lint, Xtask("mutants --record")),
-    Step::new("instructions", Quiet, Measure("bench instructions --check")).reading(BROKER),
-    Step::new("flood", Quiet, Measure("flood")).reading(BROKER),
-    Step::new("clock", Quiet, Disturb("chaos clock")).reading(BROKER),
+    Step::new("instructions", Quiet, Measure("bench instructions --check")).reading(PACKAGED),
+    Step::new("flood", Quiet, Measure("flood")).reading(PACKAGED),
+    Step::new("clock", Quiet, Disturb("chaos clock")).reading(PACKAGED),
     Step::new(
         "failover",
         Quiet,
         Disturb("bench failover --haproxy haproxy --node 1 --fault freeze,cut-link,deaf,disk-hang"),
     )
-    .reading(CODE),
+    .reading(All(&[PACKAGED, LIBRARIES])),
 ];
 
 const fn simulation(name: &'static str, task: &'static str) -> Step {
