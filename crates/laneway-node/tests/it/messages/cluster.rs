@@ -1,6 +1,7 @@
 //! Three nodes that take frequent checkpoints and drop out without handing over leadership.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_rig::cases;
@@ -133,6 +134,45 @@ async fn poison_messages_reach_the_dead_letter_queue_once_each() {
         Vec::from_iter((0..total).step_by(10))
     );
     cluster.stop().await;
+}
+
+/// A repeat cannot see a lease that is not committed yet, so it may lease in another partition.
+#[tokio::test(start_paused = true)]
+async fn receives_that_overlap_under_one_key_lose_no_message() {
+    let cluster = TestCluster::start().await;
+    let total = 16;
+    // They differ if the delays end between their visits to a partition, so try several nodes and times.
+    for (round, at) in (0..100).zip((0..3).cycle()) {
+        let (key, start_ms) = (format!("q{round}"), 1_100 + round % 8 * 100);
+        let (q, dlq) = Client::with_dlq(cluster.node(at), &key, QueueType::Standard, 3).await;
+        for n in 0..total {
+            let mut message = numbered(n);
+            message.delay_seconds = (n > 0).then_some(2);
+            q.send([message]).await;
+        }
+        let receive = async |after_ms| {
+            advance(after_ms).await;
+            q.api.receive(&q.queue, up_to(1), Some(&key)).await.unwrap()
+        };
+        cluster.set_extra_latency(Duration::from_millis(100));
+        let (abandoned, repeated) = tokio::join!(receive(start_ms), receive(start_ms + 100));
+        cluster.set_extra_latency(Duration::ZERO);
+        if abandoned[0].receipt == repeated[0].receipt {
+            continue;
+        }
+        let held = number(&abandoned[0].message);
+        q.settle(&repeated, nack).await;
+        q.drain(nack).await;
+        let others = Vec::from_iter((0..total).filter(|n| *n != held));
+        assert_eq!(sorted(&dlq.drain(ack).await), others);
+        assert_eq!(q.counts().await.in_flight, 1);
+
+        advance(601_000).await;
+        assert_eq!(numbers(&q.drain(nack).await), [held; 2]);
+        assert_eq!(numbers(&dlq.drain(ack).await), [held]);
+        return cluster.stop().await;
+    }
+    panic!("no two receives differed");
 }
 
 #[tokio::test(start_paused = true)]
