@@ -1,6 +1,7 @@
 //! The previous release's tests of the Rust client. Only `cargo xtask upgrade` builds them.
 
 #![allow(
+    clippy::unwrap_used,
     dead_code,
     deprecated,
     reason = "the helpers serve other tests too, and released code cannot change"
@@ -11,5 +12,7 @@
 mod broker;
 #[path = "it/in_process.rs"]
 mod in_process;
+#[path = "it/simulated.rs"]
+mod simulated;
 
 include!(env!("PREVIOUS_RELEASE_MODULES"));

@@ -35,6 +35,11 @@ const ACCEPTED: &[(Check, &str, &str)] = &[
     ),
     (
         Check::Python,
+        "test_options.py::test_the_table_has_each_option_with_its_default[Workflow options]",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Python,
         "test_options.py::test_the_table_has_each_option_with_its_default[Message queue options]",
         NEW_OPTIONS,
     ),
@@ -86,6 +91,11 @@ const ACCEPTED: &[(Check, &str, &str)] = &[
     (
         Check::Typescript,
         "the table \"Worker options\" has each option",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Typescript,
+        "the table \"Workflow options\" has each option",
         NEW_OPTIONS,
     ),
     (
