@@ -66,7 +66,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
     let text = fs::read_to_string(RECORDED).with_context(|| format!("cannot read {RECORDED}"))?;
-    let mut recorded: BTreeMap<&str, u64> = serde_json::from_str(&text)?;
+    let mut recorded: BTreeMap<&str, f64> = serde_json::from_str(&text)?;
     let mut counts = one_node(args, options).await?;
     if !options.one_node {
         counts.push(three_nodes(args, options).await?);
@@ -74,9 +74,9 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
     let mut table = String::from("| Work | Instructions | Recorded |\n| --- | --- | --- |\n");
     let mut has_grown = false;
     for (work, count) in ROWS.into_iter().zip(counts) {
-        let before = recorded.insert(work, count.round() as u64).unwrap_or_default();
+        let before = recorded.insert(work, count.round()).unwrap_or_default();
         table += &format!("| {work} | {count:.0} | {before} |\n");
-        has_grown |= count > before as f64 * GROWTH_MAX;
+        has_grown |= count > before * GROWTH_MAX;
     }
     if options.record {
         fs::write(RECORDED, serde_json::to_string_pretty(&recorded)? + "\n")?;
