@@ -38,7 +38,7 @@ pub(crate) const BINARY_INPUTS: Inputs = Inputs::Programs(
     ],
 );
 
-const DURATION: &str = "With --no-pgo, the packages take up to 47 minutes on two cores.";
+const DURATION: &str = "On two cores, this can take 50 minutes or more.";
 
 #[derive(Args, Debug)]
 pub(crate) struct DistArgs {
@@ -177,7 +177,9 @@ fn build(platform: Platform, tools: &Tools, no_pgo: bool) -> Result<PathBuf> {
     let kept = packaged_binary()?;
     if !kept.exists() {
         let compiler = Compiler::portable(platform, tools)?;
-        say(format_args!("{DURATION} This build compiles the broker twice."));
+        say(format_args!(
+            "{DURATION} It compiles twice, and --no-pgo only once."
+        ));
         let folder = kept.parent().expect("it is in the target folder");
         fs::create_dir_all(folder)?;
         let partial = kept.with_extension("partial");

@@ -21,7 +21,7 @@ const MANUAL: Inputs = Without(&[
 const CODE: Inputs = Without(&["CHANGELOG.md", "README.md", "docs/", "crates/xtask/mutants/"]);
 /// For steps that run neither the Python nor the TypeScript library.
 const BROKER: Inputs = Programs(
-    &["laneway-server", "laneway-bench", "chaos-tests"],
+    &["laneway-server", "chaos-tests"],
     &[
         "cluster-config/",
         "crates/xtask/scripts/",
@@ -110,7 +110,8 @@ pub(super) const RELEASE: &[Step] = &[
     Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(LIBRARIES),
     Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(LIBRARIES),
     Step::new("clients", Heavy, Xtask("clients --nodes 3")).reading(LIBRARIES),
-    Step::new("celery", Heavy, Xtask("celery")).reading(MANUAL),
+    // It mostly waits, so it runs beside the others.
+    Step::new("celery", Light, Xtask("celery")).reading(MANUAL),
     Step::new("frameworks", Heavy, Xtask("frameworks")).reading(MANUAL),
     Step::new("faults", Heavy, Xtask("libraries --only faults")).reading(LIBRARIES),
     Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(LIBRARIES),
