@@ -127,6 +127,8 @@ export async function night(cluster, tab) {
   // This node serves the console. A job's page does not poll, so the browser sees no failed request.
   const restartedAt = Date.now();
   await cluster.restart(0);
+  // A node is ready before it has copied its peers' samples.
+  await until(async () => (await cluster.api('/v1/overview?window=day')).timeline[0].timeMs < restartedAt);
   await ask('what happened last night', async () => {
     await tab.click('link', 'Last day');
     await page.getByRole('img', { name: 'Backlog over time' }).waitFor();
