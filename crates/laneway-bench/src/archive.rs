@@ -18,15 +18,11 @@ use crate::cluster::{Cluster, SETTLE};
 use crate::laneway::Laneway;
 use crate::resources::HEADER;
 use crate::table::spread;
-use crate::workload::{Workload, median};
+use crate::workload::{CYCLE, Workload, median};
 
 const BATCHES: Workload = Workload::Push {
     batch: 100,
     in_flight: 8,
-};
-const CYCLE: Workload = Workload::Cycle {
-    queues: 1,
-    rate: None,
 };
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);

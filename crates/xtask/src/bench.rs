@@ -47,7 +47,13 @@ pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
             bench.arg("--typescript").arg(package);
         }
     } else {
-        bench = Command::new(binary()?);
+        // Without the feature, this is the build that has trained the packaged binary.
+        let features = (shows_help || has("compare")).then_some("--features=compare");
+        bench = Command::new(repo::binary(
+            "laneway-bench",
+            "laneway-bench",
+            features.as_slice(),
+        )?);
         bench.args(options);
     }
     if needs("--binary") {
@@ -70,8 +76,4 @@ pub(crate) fn install_python() -> Result<PathBuf> {
             "crates/clients/python[celery]",
         ]))?;
     Ok(venv.join("bin/python"))
-}
-
-pub(crate) fn binary() -> Result<PathBuf> {
-    repo::binary("laneway-bench", "laneway-bench", &["--features", "compare"])
 }
