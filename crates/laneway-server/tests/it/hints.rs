@@ -67,7 +67,10 @@ fn group_of_a_dead_letter_names_the_flag_that_selects_it() {
         ctl.ok("dlq list").contains("acme").then_some(())
     });
     for (line, code, expected) in [
-        ("list --group acme", 0, "job list --state failed --group"),
+        ("list --group acme", 0, "--state failed` with --group TENANT"),
+        ("list --lane acme", 0, "job list --state failed"),
+        ("list --since 1h", 0, "job list --state failed"),
+        ("list --queue q --group acme", 2, "job list --state failed"),
         ("retry --group acme", 2, "--all with --queue"),
         ("retry --all --queue q --group acme", 1, "use --lane"),
         ("retry --all --queue dead --group acme", 0, "use --lane"),

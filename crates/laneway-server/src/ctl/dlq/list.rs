@@ -24,6 +24,9 @@ use crate::ctl::terminal::{Exit, note};
 /// Most dead letters skipped by a listing; the broker's limit.
 const DEAD_LETTERS_SKIPPED_MAX: u32 = 1_000_000_000;
 
+const LANE_FILTERS_HINT: &str = "--group, --lane, --since and --until are for lane queues only; \
+    for jobs, use `laneway ctl job list --state failed` with --group TENANT, --since or --until";
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Kind {
     Lane,
@@ -42,19 +45,19 @@ pub(crate) struct ListArgs {
     /// names.
     #[arg(long, ignore_case = true)]
     kind: Option<Kind>,
-    /// Only this consumer group.
+    /// Only this consumer group of a lane queue.
     #[arg(long)]
     group: Option<String>,
-    /// Only this lane.
+    /// Only this lane of a lane queue.
     #[arg(long)]
     lane: Option<String>,
     /// Only this group from `dlq groups`. The rows are those of --kind all.
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new(), requires = "queue", conflicts_with_all = ["group", "lane", "since", "until"])]
     error_group: Option<String>,
-    /// Only failures since a time, or an age such as 2h.
+    /// Only failures in lane queues since a time, or an age such as 2h.
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<String>,
-    /// Only failures up to a time or an age.
+    /// Only failures in lane queues up to a time or an age.
     #[arg(long, value_name = "TIME", value_parser = time)]
     until: Option<String>,
     /// Maximum number of rows in each table.
@@ -102,8 +105,16 @@ impl ListArgs {
             return self.show(&self.newest(client, &[holder]).await?, json);
         }
         // Scripts read the JSON rows as those of lane queues.
-        if json || self.has_lane_filters() {
-            return self.only_lanes(client, json).await;
+        if json {
+            return self.only_lanes(client, true).await;
+        }
+        if self.has_lane_filters() {
+            let lanes = self.only_lanes(client, false).await?;
+            // Without this, an empty table would say that no job has failed.
+            if self.queue.is_none() {
+                note(LANE_FILTERS_HINT);
+            }
+            return Ok(lanes);
         }
         let others = match self.other_kinds(client).await {
             Ok(others) => others,
@@ -137,10 +148,7 @@ impl ListArgs {
     }
 
     fn reject_lane_filters(&self) -> Result<()> {
-        ensure!(
-            !self.has_lane_filters(),
-            Exit::Usage("--group, --lane, --since and --until are for lane queues only")
-        );
+        ensure!(!self.has_lane_filters(), Exit::Usage(LANE_FILTERS_HINT));
         Ok(())
     }
 
@@ -209,11 +217,6 @@ impl ListArgs {
             && refusal.status == 404
         {
             bail!("there is no queue {queue:?}: see laneway ctl queue list");
-        }
-        if rows == 0 && !json && self.queue.is_none() && self.group.is_some() {
-            note(
-                "--group lists only lane queues; for a tenant, use laneway ctl job list --state failed --group",
-            );
         }
         Ok(text)
     }
