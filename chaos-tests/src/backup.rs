@@ -21,6 +21,7 @@ use crate::cluster::{DEADLINE, READY_MAX, replicas};
 use crate::judge::Judgement;
 use crate::server::Settings;
 use crate::stats::say;
+use crate::workload::leftovers::note_leftovers;
 use crate::workload::named::Workload;
 use crate::workload::setup::Fleet;
 
@@ -138,7 +139,14 @@ impl Scenario<'_> {
         .await?;
         nodes.ready_all(READY_MAX).await?;
         let mut client = fleet.client();
-        tokio::try_join!(fleet.drain_all(DRAIN_PATIENCE), redrive.check(&mut client.broker))?;
+        tokio::try_join!(
+            fleet.drain(&[], DRAIN_PATIENCE),
+            redrive.check(&mut client.broker)
+        )?;
+        // Any earlier, a request of the redrive's client would count as a leak.
+        for node in nodes.all() {
+            note_leftovers(&mut fleet.client_at(node).broker, node).await?;
+        }
         replicas::converge(&nodes, &fleet.shared.recorder)
             .await
             .map_err(anyhow::Error::msg)?;
