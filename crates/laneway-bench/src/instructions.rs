@@ -31,8 +31,8 @@ const ROWS: [&str; 8] = [
     "a lane push",
     "a message send",
     "a receive and its ack",
-    "a message of a backlog, drained in batches of 100",
     "a job, from its send until its result is read",
+    "a message of one partition's backlog, drained in batches of 100",
     "a lane push on three nodes, with 64 senders",
 ];
 
@@ -68,6 +68,7 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
     let text = fs::read_to_string(RECORDED).with_context(|| format!("cannot read {RECORDED}"))?;
     let mut recorded: BTreeMap<&str, f64> = serde_json::from_str(&text)?;
     let mut counts = one_node(args, options).await?;
+    counts.push(drain(args, options).await?);
     if !options.one_node {
         counts.push(three_nodes(args, options).await?);
     }
@@ -89,7 +90,7 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
 }
 
 async fn one_node(args: &Args, options: &Options) -> Result<Vec<f64>> {
-    let (mut counter, client) = Counter::start(args, options, 1).await?;
+    let (mut counter, client) = Counter::start(args, options, "one-node", 1, "").await?;
     let queues = MessageQueues(client.clone());
     queues.post("/v1/queues", &json!({"name": "messages"})).await?;
     let body = "x".repeat(256);
@@ -112,23 +113,30 @@ async fn one_node(args: &Args, options: &Options) -> Result<Vec<f64>> {
         counter.count_each(requests, push).await?,
         counter.count_each(requests, send_message).await?,
         counter.count_each(requests, receive).await?,
-        drain(&mut counter, &queues, requests / 2).await?,
         counter.count_each(requests, run_job).await?,
     ])
 }
 
 /// Sends a backlog, with the tenth that warms up, and counts only its receives and acks.
-async fn drain(counter: &mut Counter, queues: &MessageQueues, batches: usize) -> Result<f64> {
+///
+/// With several partitions, the gateway compares the ages of their messages on a timer. That would add more
+/// instructions to each batch on a slower machine.
+async fn drain(args: &Args, options: &Options) -> Result<f64> {
+    let (mut counter, client) = Counter::start(args, options, "drain", 1, "partitions = 1").await?;
+    let queues = MessageQueues(client);
+    queues.post("/v1/queues", &json!({"name": "messages"})).await?;
+    counter.count_idle().await?;
+    let batches = usize::from(options.requests) / 2;
     for _ in 0..batches + batches / 10 {
         queues.push(0, "messages", BATCH as u64, Instant::now()).await?;
     }
-    let batch = async || receive_and_ack(queues, BATCH, None).await;
+    let batch = async || receive_and_ack(&queues, BATCH, None).await;
     Ok(counter.count_each(batches, batch).await? / BATCH as f64)
 }
 
 /// The senders start together, so that as many pushes share an entry in every run.
 async fn three_nodes(args: &Args, options: &Options) -> Result<f64> {
-    let (mut counter, client) = Counter::start(args, options, 3).await?;
+    let (mut counter, client) = Counter::start(args, options, "three-nodes", 3, SLOW_CLUSTER).await?;
     let push = |sender: usize| client.push_to(sender, "lanes", [sender / 4].into_iter(), Instant::now());
     let push_all = async || try_join_all((0..SENDERS).map(push)).await.map(drop);
     push_all().await?;
@@ -174,7 +182,13 @@ struct Counter {
 }
 
 impl Counter {
-    async fn start(args: &Args, options: &Options, nodes: u16) -> Result<(Self, Laneway)> {
+    async fn start(
+        args: &Args,
+        options: &Options,
+        name: &str,
+        nodes: u16,
+        cluster_settings: &str,
+    ) -> Result<(Self, Laneway)> {
         let mut cluster = Cluster::new()?;
         let folder = options
             .profiles
@@ -185,13 +199,12 @@ impl Counter {
         let rig = cluster.configure(ClusterOptions {
             nodes: &numbers,
             standalone: nodes == 1,
-            // A lone node runs with its defaults.
-            cluster_settings: if nodes == 1 { "" } else { SLOW_CLUSTER },
+            cluster_settings,
             ..ClusterOptions::default()
         })?;
         let mut profiles = Vec::new();
         for node in numbers {
-            let profile = folder.join(format!("node-{node}-of-{nodes}"));
+            let profile = folder.join(format!("{name}-{node}"));
             let mut command = Command::new("valgrind");
             command
                 .args(["--tool=callgrind", "--fair-sched=yes", "--instr-atstart=no"])
