@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use laneway_node::memory::Peak;
+use laneway_node::memory::{Peak, ProcessLimit};
 use laneway_node::{AckItem, Node, PushItem};
 
 use super::Gateway;
@@ -54,10 +54,18 @@ pub(crate) fn push(node: &Node, body_bytes: usize, items: &[PushItem]) -> Peak {
     let largest = items.iter().map(|item| item.payload.len()).max().unwrap_or(0);
     let lanes = count_lanes(items);
     let overhead = beside_content(node, items, lanes) + calls(lanes);
-    let highest = content.max(body_bytes as u64) + content + largest as u64 + overhead;
-    // A lone push to 175,000 lanes fits in 256 MiB.
-    let likely = highest - lanes as u64 * (LANE_BYTES / 5 * 3);
-    Peak { likely, highest }
+    let bytes = content.max(body_bytes as u64) + content + largest as u64 + overhead;
+    push_to_lanes(node.memory().plan().limit, bytes, lanes as u64)
+}
+
+/// New lanes can take a sixth more than their estimate, which only `process_bytes_max` leaves a margin for.
+/// Without it, the measured process decides: an idle node of 256 MiB has room for about 145,000.
+fn push_to_lanes(limit: ProcessLimit, bytes: u64, lanes: u64) -> Peak {
+    let margin = if limit.is_configured { 0 } else { LANE_BYTES / 6 };
+    Peak {
+        likely: bytes - lanes * (LANE_BYTES / 5 * 3),
+        highest: bytes + lanes * margin,
+    }
 }
 
 /// A transaction keeps its body, and a prepared one is stored until it commits.
@@ -66,7 +74,12 @@ pub(crate) fn transaction(gateway: &Gateway, body_bytes: usize, pushes: &[PushIt
     let messages = beside_content(&gateway.node, pushes, count_lanes(pushes)) * 9 / 8;
     let likely = 5 * content + messages + others as u64 * KEY_WRITE_BYTES;
     // The real peak varies with timing.
-    let highest = likely + likely / 5;
+    let mut highest = likely + likely / 5;
+    let limit = gateway.node.memory().plan().limit;
+    if !limit.is_configured {
+        // The longest transactions stay below this estimate, so ask only for the room of an idle process.
+        highest = highest.min(limit.bytes / 6 * 5);
+    }
     Peak { likely, highest }
 }
 
@@ -116,4 +129,25 @@ fn beside_content(node: &Node, items: &[PushItem], lanes: usize) -> u64 {
         }
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn highest_peak_of_many_lanes_covers_the_measured_one_unless_the_limit_has_a_margin() {
+        let limit = |is_configured| ProcessLimit {
+            bytes: 256 * MIB,
+            is_configured,
+        };
+        // The measured peaks are the packaged binary's.
+        for (lanes, estimate, measured) in [(120_000, 185, 196), (135_000, 205, 210), (150_000, 226, 231)] {
+            let highest = |is_configured| push_to_lanes(limit(is_configured), estimate * MIB, lanes).highest;
+            assert!(highest(false) >= measured * MIB, "{lanes} lanes");
+            assert_eq!(highest(true), estimate * MIB);
+        }
+    }
 }

@@ -7,11 +7,15 @@ use laneway_core::internal::state::{Record, TimerMessage, Value, value_lane};
 use laneway_core::time::{Stamps, WallTime};
 use laneway_raft::read_blocking;
 use laneway_replica::partition::{PartitionHandle, Stores};
-use laneway_storage::codec;
+use laneway_storage::{Buffer, codec};
 
 use super::request::{Fetch, Found};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::routing::unreadable;
+
+/// Further values of one read share a [`Buffer`], because the allocator would keep them after the response,
+/// once for each thread that has read.
+const UNPACKED_BYTES_MAX: u64 = 1 << 20;
 
 /// What to read, in order.
 pub(crate) struct Read {
@@ -44,22 +48,40 @@ impl Read {
 
     fn read_all(&self, stores: &Stores) -> Vec<Result<Found, RequestError>> {
         let mut used = 0;
-        let read = |(record, fetch): &(Arc<Record>, Fetch)| {
+        let (mut packed, mut places) = (Buffer::with_capacity(0), Vec::new());
+        let read = |(index, (record, fetch)): (usize, &(Arc<Record>, Fetch))| {
             let stored = match fetch {
                 Fetch::Nothing => None,
                 Fetch::IfRoom if used >= self.room => None,
                 Fetch::TimerHeader => self.frame(stores, record)?.map(without_payload).transpose()?,
                 Fetch::Always | Fetch::IfRefused | Fetch::IfRoom => self.frame(stores, record)?,
             };
-            let found = Found {
+            let mut found = Found {
                 record: Arc::clone(record),
                 deadline: record.id.wall_deadline(self.now),
                 stored,
             };
+            let is_large_read = used > UNPACKED_BYTES_MAX;
             used += found.bytes();
+            if is_large_read && let Some((_, value)) = &mut found.stored {
+                let start = packed.as_ref().len();
+                packed.extend(&std::mem::take(value));
+                places.push((index, start..packed.as_ref().len()));
+            }
             Ok(found)
         };
-        self.records.iter().map(read).collect()
+        let mut all: Vec<_> = self.records.iter().enumerate().map(read).collect();
+        let packed = Bytes::from(packed);
+        for (index, place) in places {
+            if let Ok(Found {
+                stored: Some((_, value)),
+                ..
+            }) = &mut all[index]
+            {
+                *value = packed.slice(place);
+            }
+        }
+        all
     }
 
     fn frame(&self, stores: &Stores, record: &Record) -> Result<Option<(WallTime, Bytes)>, RequestError> {

@@ -38,7 +38,7 @@ impl BodyReader {
     /// [`Self::reserve_peak`].
     ///
     /// Parsed items can take many times their text. So a request that has to wait drops them and is parsed
-    /// again, and a long list is parsed only in its turn.
+    /// again, and a long list is parsed only in its turn, and only as far as the process has room.
     pub(crate) async fn parse_reserved<T, P: Into<Peak>, E: From<ApiError>>(
         &self,
         received: &mut Received,
@@ -49,11 +49,13 @@ impl BodyReader {
         let plan = self.memory.plan();
         loop {
             let has_turn = received.work.size().claim > 0;
-            let mut spare = plan.small_peak;
-            if has_turn {
+            let (alone, room) = if has_turn {
                 let alone = plan.peak_max(self.memory.stored_bytes());
-                spare = spare.max(alone.saturating_sub(peak::parsing(length, 0)));
-            }
+                (alone, self.measured_room(received, alone))
+            } else {
+                (0, 0)
+            };
+            let spare = plan.small_peak.max(room.saturating_sub(peak::parsing(length, 0)));
             let items_max = usize::try_from(spare / peak::PARSED_ITEM_BYTES).unwrap_or(usize::MAX);
             let known_peak = match json::with_room_for(items_max, || parse(received)) {
                 Some(parsed) => {
@@ -64,6 +66,8 @@ impl BodyReader {
                     }
                     Some(peak)
                 }
+                // The list may fit once the process has returned memory. Its length is still unknown.
+                None if room < alone => Some(alone.min(room.saturating_add(room / 4)).into()),
                 None if has_turn => {
                     let items = ITEMS_MAX.max(items_max.saturating_add(1));
                     let stored = self.memory.stored_bytes();
@@ -92,8 +96,7 @@ impl BodyReader {
             return Ok(true);
         }
         self.check_peak(deciding)?;
-        let may_start =
-            received.work.try_reserve(size) && !self.is_tight(received, self.expected_bytes(peak));
+        let may_start = received.work.try_reserve(size) && !self.is_tight(received, peak.highest);
         if may_start {
             received.work.resize(size);
         }
@@ -116,7 +119,7 @@ impl BodyReader {
     pub(super) async fn wait_for_peak(&self, received: &mut Received, peak: Peak) -> Result<(), ApiError> {
         self.wait_for_work(received, peak.highest).await?;
         let deciding = self.memory.plan().deciding_bytes(peak);
-        let peak = self.expected_bytes(peak);
+        let peak = peak.highest;
         let is_tight = self.is_tight(received, peak);
         received.measured_peak = received.measured_peak.max(peak);
         if !is_tight {
@@ -162,18 +165,18 @@ impl BodyReader {
         self.missing_bytes(body_bytes, peak)
     }
 
-    /// The highest estimate, but no more than an idle process has room for.
-    fn expected_bytes(&self, peak: Peak) -> u64 {
-        let plan = self.memory.plan();
-        plan.deciding_bytes(peak)
-            .max(peak.highest.min(plan.limit.bytes / 5 * 4))
-    }
-
     /// Whether `peak` would leave no room for maintenance to copy the largest message. Only a request that
     /// runs alone is measured, so memory that does not fall stops no other.
     pub(super) fn is_tight(&self, received: &Received, peak: u64) -> bool {
         peak > self.memory.plan().share(Class::Work).max(received.measured_peak)
             && self.missing_bytes(received.bytes.len(), peak.saturating_add(self.bytes_max())) > 0
+    }
+
+    /// The part of `peak` that the process has room for. As in [`Self::is_tight`], a share is never refused.
+    fn measured_room(&self, received: &Received, peak: u64) -> u64 {
+        let granted = self.memory.plan().share(Class::Work).max(received.measured_peak);
+        let missing = self.missing_bytes(received.bytes.len(), peak);
+        peak.saturating_sub(missing).max(granted.min(peak))
     }
 
     /// By how much the process holds too much for `peak`, which includes the body.
@@ -304,9 +307,9 @@ mod tests {
         let reader = reader(256);
         let peak = Peak {
             likely: 180 * MIB,
-            highest: 260 * MIB,
+            highest: 225 * MIB,
         };
-        for (resident_mib, refusal) in [(50, Some(429)), (30, None)] {
+        for (resident_mib, refusal) in [(30, Some(429)), (10, None)] {
             RESIDENT.set(resident_mib * MIB);
             let mut received = reader.read(&HeaderMap::new(), "{}".into(), false).await.unwrap();
             let result = reader
@@ -314,6 +317,20 @@ mod tests {
                 .await;
             assert_eq!(result.err().map(|error| error.parts().0), refusal);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_list_is_parsed_only_while_the_process_has_room_for_it() {
+        let reader = reader(256);
+        RESIDENT.set(230 * MIB);
+        let began = Instant::now();
+        start(&reader, 5_000, 1).await.unwrap();
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(start(&reader, 100_000, 1).await.unwrap_err().parts().0, 429);
+        let mut waiting = Box::pin(start(&reader, 100_000, 1));
+        assert!(timeout(Duration::from_millis(200), &mut waiting).await.is_err());
+        RESIDENT.set(140 * MIB);
+        waiting.await.unwrap();
     }
 
     #[tokio::test]

@@ -10,8 +10,8 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use laneway_node::TransactRequest;
 use laneway_node::access::Principal;
-use laneway_node::internal::state::{Aborted, StateRequest};
-use laneway_wire::state::{KV_OPERATIONS_MAX, KvOperation, KvPrecondition, KvResult, Results};
+use laneway_node::internal::state::{Aborted, StateRequest, StateResult};
+use laneway_wire::state::{KV_OPERATIONS_MAX, KvOperation, KvPrecondition};
 
 pub(super) use self::request::{KV, KvCall, Prefix};
 pub(super) use self::results::row;
@@ -33,8 +33,10 @@ pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response,
     let is_draining = query.is_ok_and(|query| query.text("draining") == Some("true"));
     let call = parse(&std::mem::take(&mut received.bytes))?;
     Ok(
-        match run(&gateway, gateway.principal(), call, is_draining).await? {
-            Ok(results) => json::large_response(StatusCode::OK, &Results { results }),
+        match run(&gateway, gateway.principal(), &call, is_draining).await? {
+            Ok(results) => {
+                json::encoded_response(StatusCode::OK, call.encode_results(&gateway, &results).await?)
+            }
             Err(failed) => json::response(StatusCode::OK, &failed),
         },
     )
@@ -68,27 +70,19 @@ pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, 
         key: Some(key),
         ..given
     };
-    Ok(
-        match run(
-            &gateway,
-            gateway.principal(),
-            KvCall::new(vec![operation], false)?,
-            false,
-        )
-        .await?
-        {
-            Ok(results) => json::response(StatusCode::OK, &results[0]),
-            Err(failed) => json::response(StatusCode::OK, &failed),
-        },
-    )
+    let call = KvCall::new(vec![operation], false)?;
+    Ok(match run(&gateway, gateway.principal(), &call, false).await? {
+        Ok(results) => json::response(StatusCode::OK, &call.results(&gateway, &results).await?[0]),
+        Err(failed) => json::response(StatusCode::OK, &failed),
+    })
 }
 
 async fn run(
     gateway: &Gateway,
     caller: &Principal,
-    call: KvCall,
+    call: &KvCall,
     is_draining: bool,
-) -> Result<Result<Vec<KvResult>, KvPrecondition>, ApiError> {
+) -> Result<Result<Vec<StateResult>, KvPrecondition>, ApiError> {
     call.check(caller)?;
     let mut state = StateRequest::default();
     call.add_to(&mut state);
@@ -101,7 +95,7 @@ async fn run(
         .await?
         .outcome
     {
-        Ok(committed) => Ok(Ok(call.results(gateway, &committed.results).await?)),
+        Ok(committed) => Ok(Ok(committed.results)),
         Err(Aborted::Precondition(at, result)) => Ok(Err(call.precondition(at, &result)?)),
         Err(other) => Err(aborted(other)),
     }

@@ -76,6 +76,20 @@ async fn concurrent_calls_over_partitions_count_exactly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_read_gives_each_key_its_own_value() {
+    let broker = Broker::start().await;
+    let value = |number: usize| json!(format!("{number:03}").repeat(21_000 - number));
+    let puts = (0..200).map(|number| put(&format!("k{number}"), value(number)));
+    broker.call("kv", puts.collect()).await;
+    let gets = (0..220).map(|number| json!({"op": "get", "ns": "n", "key": format!("k{number}")}));
+    let results = broker.call("kv", gets.collect()).await;
+    for number in 0..220 {
+        let expected = if number < 200 { value(number) } else { Value::Null };
+        assert!(results[number]["value"] == expected, "k{number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn large_reads_are_cut_and_paging_reaches_every_key() {
     let broker = Broker::start().await;
     let keys: Vec<String> = (100..200).map(|number| format!("k{number}")).collect();

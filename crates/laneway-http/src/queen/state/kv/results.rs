@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use laneway_core::internal::state::{Action, Key, Verdict};
+use laneway_node::internal::Buffer;
 use laneway_node::internal::state::{Fetch, Found, StateResult};
 use laneway_wire::state::{Json, KV_READ_BYTES_MAX, KvPrecondition, KvResult, KvRow};
 use serde_json::value::RawValue;
@@ -13,28 +15,65 @@ use crate::gateway::Gateway;
 use crate::queen::state::{page, value_of};
 use crate::stamp;
 
+/// The usual text of a result, without its key and value.
+const RESULT_BYTES: u64 = 256;
+
 impl KvCall {
-    /// Also lists the prefixes, which therefore see the call's writes.
     pub(in crate::queen::state) async fn results(
         &self,
         gateway: &Gateway,
         results: &[StateResult],
     ) -> Result<Vec<KvResult>, ApiError> {
+        let mut all = Vec::with_capacity(self.steps.len());
+        self.for_each_result(gateway, results, |result| all.push(result))
+            .await?;
+        Ok(all)
+    }
+
+    /// The JSON of [`laneway_wire::state::Results`]. Each result copies its value, and a read is charged for
+    /// only the stored values and this text, so the results are encoded one at a time.
+    pub(super) async fn encode_results(
+        &self,
+        gateway: &Gateway,
+        results: &[StateResult],
+    ) -> Result<Bytes, ApiError> {
+        let found = results.iter().flat_map(|result| &result.found);
+        let bytes = found.map(Found::bytes).sum::<u64>() + RESULT_BYTES * self.steps.len() as u64;
+        let mut text = Buffer::with_capacity(usize::try_from(bytes).unwrap_or(0));
+        text.extend(br#"{"results":["#);
+        self.for_each_result(gateway, results, |result| {
+            if result.index > 0 {
+                text.extend(b",");
+            }
+            serde_json::to_writer(&mut text, &result).expect("plain data is written to memory");
+        })
+        .await?;
+        text.extend(b"]}");
+        Ok(text.into())
+    }
+
+    /// Also lists the prefixes, which therefore see the call's writes.
+    async fn for_each_result(
+        &self,
+        gateway: &Gateway,
+        results: &[StateResult],
+        mut take: impl FnMut(KvResult),
+    ) -> Result<(), ApiError> {
         super::audit::record_freed_locks(gateway, &self.operations, results).await;
-        let (mut all, mut room) = (Vec::with_capacity(self.steps.len()), KV_READ_BYTES_MAX);
+        let mut room = KV_READ_BYTES_MAX;
         for (index, (op, step)) in self.steps.iter().enumerate() {
             let result = match step {
                 Step::One(at, value) => self.one(*at, &results[*at], value.as_ref())?,
                 Step::Many(keys, reads) => many(keys, &results[reads.clone()], &mut room)?,
                 Step::Prefix(prefix) => list(gateway, prefix, &mut room).await?,
             };
-            all.push(KvResult {
+            take(KvResult {
                 index,
                 op: (*op).to_owned(),
                 ..result
             });
         }
-        Ok(all)
+        Ok(())
     }
 
     /// `at` is the index of the failed operation in the state store.
