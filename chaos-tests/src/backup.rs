@@ -21,7 +21,6 @@ use crate::cluster::{DEADLINE, READY_MAX, replicas};
 use crate::judge::Judgement;
 use crate::server::Settings;
 use crate::stats::say;
-use crate::workload::leftovers::note_leftovers;
 use crate::workload::named::Workload;
 use crate::workload::setup::Fleet;
 
@@ -144,9 +143,7 @@ impl Scenario<'_> {
             redrive.check(&mut client.broker)
         )?;
         // Any earlier, a request of the redrive's client would count as a leak.
-        for node in nodes.all() {
-            note_leftovers(&mut fleet.client_at(node).broker, node).await?;
-        }
+        fleet.note_leftovers(&nodes.all()).await?;
         replicas::converge(&nodes, &fleet.shared.recorder)
             .await
             .map_err(anyhow::Error::msg)?;

@@ -27,7 +27,7 @@ pub(crate) async fn await_no_long_polls(broker: &mut HttpBroker) -> anyhow::Resu
 }
 
 /// Writes down what a node still has after the drain, by its own metrics.
-pub(crate) async fn note_leftovers(broker: &mut HttpBroker, node: u16) -> anyhow::Result<()> {
+pub(super) async fn note_leftovers(broker: &mut HttpBroker, node: u16) -> anyhow::Result<()> {
     let answer = broker
         .raw(Call::get("/metrics/prometheus", Duration::from_secs(10)))
         .await?;

@@ -154,13 +154,19 @@ impl Fleet {
                 .await
                 .map_err(Error::msg)?;
         }
-        for &node in nodes {
-            note_leftovers(&mut self.client_at(node).broker, node).await?;
-        }
+        self.note_leftovers(nodes).await?;
         say(format_args!(
             "drained in {:.1} s; failures met meanwhile: {met}",
             started.elapsed().as_secs_f64()
         ));
+        Ok(())
+    }
+
+    /// Records what each of these nodes still holds.
+    pub(crate) async fn note_leftovers(&mut self, nodes: &[u16]) -> anyhow::Result<()> {
+        for &node in nodes {
+            note_leftovers(&mut self.client_at(node).broker, node).await?;
+        }
         Ok(())
     }
 }

@@ -168,13 +168,18 @@ impl BodyReader {
     /// Whether `peak` would leave no room for maintenance to copy the largest message. Only a request that
     /// runs alone is measured, so memory that does not fall stops no other.
     pub(super) fn is_tight(&self, received: &Received, peak: u64) -> bool {
-        peak > self.memory.plan().share(Class::Work).max(received.measured_peak)
+        peak > self.granted_peak(received)
             && self.missing_bytes(received.bytes.len(), peak.saturating_add(self.bytes_max())) > 0
     }
 
-    /// The part of `peak` that the process has room for. As in [`Self::is_tight`], a share is never refused.
+    /// The peak that needs no measurement, because it fits in the share or has had one.
+    fn granted_peak(&self, received: &Received) -> u64 {
+        self.memory.plan().share(Class::Work).max(received.measured_peak)
+    }
+
+    /// The part of `peak` that the process has room for.
     fn measured_room(&self, received: &Received, peak: u64) -> u64 {
-        let granted = self.memory.plan().share(Class::Work).max(received.measured_peak);
+        let granted = self.granted_peak(received);
         let missing = self.missing_bytes(received.bytes.len(), peak);
         peak.saturating_sub(missing).max(granted.min(peak))
     }
