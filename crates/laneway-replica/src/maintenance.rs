@@ -421,18 +421,22 @@ impl Maintainer {
         }
     }
 
-    /// Keeps the log's cache in proportion to the load, and empties it when the load ends.
+    /// Keeps the log's cache in proportion to the load, and empties it when the load ends. A process above
+    /// its watermark keeps no applied entries.
     fn evict_old_entries(&mut self) {
-        if self.applied_indexes.len() == CACHE_PERIODS {
-            for (id, applied) in self.applied_indexes.pop_front().unwrap_or_default() {
-                self.work.wal.evict_before(id, applied + 1);
-            }
-        }
+        let is_full = self.applied_indexes.len() == CACHE_PERIODS;
+        let mut evicted = self.applied_indexes.pop_front_if(|_| is_full).unwrap_or_default();
         let handles = self.replicas.iter().map(AnyReplica::handle);
         let applied = handles.map(|handle| (handle.id, handle.applied_index.load(Ordering::Acquire)));
         let applied: Vec<_> = applied.collect();
         if self.applied_indexes.back() != Some(&applied) {
             self.last_change = Instant::now();
+        }
+        if self.work.catalog.context().memory.bytes_below_watermark() == 0 {
+            evicted.clone_from(&applied);
+        }
+        for (id, applied) in evicted {
+            self.work.wal.evict_before(id, applied + 1);
         }
         self.applied_indexes.push_back(applied);
     }

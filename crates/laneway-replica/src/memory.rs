@@ -160,7 +160,7 @@ impl MemoryAccount {
         self.0.untracked.load(Ordering::SeqCst)
     }
 
-    fn bytes_below_watermark(&self) -> u64 {
+    pub(crate) fn bytes_below_watermark(&self) -> u64 {
         let watermark = self.0.watermark.load(Ordering::SeqCst);
         watermark.saturating_sub(self.charged_bytes() + self.untracked_bytes())
     }

@@ -1,7 +1,6 @@
 //! Seek: moves a group's cursor on one lane, or on every lane of a queue.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use laneway_core::catalog::CatalogCommand;
@@ -10,6 +9,7 @@ use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::settings::{GroupRow, GroupStart};
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
 use laneway_replica::position::At;
@@ -21,6 +21,7 @@ use super::names::check_request_id;
 use super::whole::error_if_all_failed;
 use crate::api::{ErrorClass, ErrorCode, QUEUE_MODE_GROUP, RequestError, SeekReply, SeekRequest, SeekTarget};
 use crate::hash::content_hash;
+use crate::routing::features::feature_level;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, retry_message, unexpected};
 
 /// Seeks to a time take turns if their queue has more lanes than this in the partition.
@@ -227,7 +228,7 @@ impl AtLeader for SeekLanes {
             None => Command::Seek(seek(SeekTo::Tail)),
             Some(at) => {
                 let starts = starts_at(partition, queue, lane, at, Unreadable::Refuse).await?;
-                if partition.is_at_level_7.load(Ordering::Relaxed) {
+                if feature_level(replicas) >= FeatureLevel::RELEASE_0_7 {
                     Command::SeekV2(seek(SeekTo::Offsets(Vec::new())), starts)
                 } else {
                     Command::Seek(seek(SeekTo::Offsets(starts.iter().collect())))

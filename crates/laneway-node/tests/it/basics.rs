@@ -535,3 +535,17 @@ async fn old_entries_leave_the_cache_and_are_still_delivered() {
         node.shutdown().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn process_above_its_watermark_keeps_no_applied_entries_in_the_cache() {
+    for (process_mib, stays_cached) in [(100, true), (300, false)] {
+        let node = lone_node(|_| ()).await;
+        let payload = "1".repeat(500_000);
+        push(&node, vec![item("q", "a", "t", &payload)]).await;
+        node.memory().record_sample(process_mib << 20, 200 << 20);
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        assert_eq!(node.wal().stats().cached_bytes >= 500_000, stays_cached);
+        assert_eq!(payloads(&pop(&node, "q").await), [payload]);
+        node.shutdown().await;
+    }
+}

@@ -167,7 +167,8 @@ pub struct PartitionHandle {
     /// The feature level allows dormant lanes, and receives that name their lanes. It is never cleared.
     #[doc(hidden)]
     pub is_at_level_6: AtomicBool,
-    /// The feature level allows the commands of release 0.7. It is never cleared.
+    /// The feature level allows the commands of release 0.7. It is never cleared. These flags can lag by
+    /// seconds after a start or a split, so code outside the actor should ask the catalog.
     #[doc(hidden)]
     pub is_at_level_7: AtomicBool,
     pub(crate) is_at_level_8: AtomicBool,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use laneway_core::command::Command;
 use laneway_raft::FeatureLevel;
 use laneway_replica::memory::MemoryKind;
 use laneway_replica::options::NodeSettings;
@@ -141,6 +142,48 @@ async fn a_seek_ends_a_long_poll_on_a_dormant_lane() {
     let (popped, sought) = tokio::join!(timeout(SOON, pop), seek);
     assert_eq!(u64::from(sought.unwrap().lanes), LANES);
     assert_eq!(*popped.unwrap().unwrap().lanes[0].name, names[2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lists_of_lanes_are_packed_right_after_a_restart() {
+    let mut cluster = TestCluster::start_of(1, |options| {
+        options.partitions = 1;
+        options.storage.debug_journal_bytes_max = 1 << 20;
+    })
+    .await;
+    fill(cluster.node(0)).await;
+    let pushed = cluster.node(0).pop(pop_of("g")).await.unwrap().lanes[0].messages[0].created;
+    let later = pushed.plus_seconds(1);
+    advance(2000).await;
+    cluster.stop_node(0).await;
+    cluster.start_node(0).await;
+    let node = cluster.node(0);
+    let seek = SeekRequest {
+        request_id: None,
+        queue: "q".into(),
+        group: "g".into(),
+        lane: None,
+        to: SeekTarget::At(later),
+    };
+    node.seek(seek).await.unwrap();
+    let pop = PopRequest {
+        start: GroupStart::At(later),
+        ..pop_of("timed")
+    };
+    node.pop(pop).await.unwrap();
+    let lists = eventually(async || {
+        let records = node.journal(0).unwrap().records(0);
+        let applied = records.flat_map(|record| record.unwrap().commands);
+        let lists = applied.filter_map(|applied| match applied.command {
+            Command::Seek(_) => Some(None),
+            Command::RegisterGroup(register) if *register.group.name == *"timed" => Some(None),
+            Command::SeekV2(_, starts) => Some(Some(starts.count() as u64)),
+            Command::RegisterGroupV2(register) => Some(Some(register.starts.count() as u64)),
+            _ => None,
+        });
+        Some(Vec::from_iter(lists)).filter(|lists| lists.len() >= 2)
+    });
+    assert_eq!(lists.await, [Some(LANES); 2]);
 }
 
 #[tokio::test(start_paused = true)]
