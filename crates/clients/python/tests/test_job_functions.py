@@ -278,7 +278,9 @@ def test_results_share_acks_and_survive_a_lost_response(proxy, proxied, name):
     with working(queue, concurrency=50):
         assert handle.wait(WAIT)["state"] == "succeeded"
     assert list(handle.results("all")) == list(range(0, 600, 2))
-    assert max(len(each.json["receipts"]) for each in proxy.requests if each.path.endswith("/ack")) > 1
+    # Timing decides whether acks travel with a receive or in a request of their own.
+    bodies = [each.json for each in proxy.requests if each.path.endswith(("/ack", "/receive"))]
+    assert max(len(body.get("receipts") or body.get("results", [])) for body in bodies) > 1
 
 
 def test_a_schedule(client, queue):
