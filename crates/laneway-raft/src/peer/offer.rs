@@ -40,8 +40,11 @@ impl FeatureLevel {
     /// Every stored form and peer call that release 0.8 adds.
     #[doc(hidden)]
     pub const RELEASE_0_8: Self = Self(8);
+    /// Every stored form and peer call that release 0.9 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_9: Self = Self(9);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::RELEASE_0_8;
+    pub const LATEST: Self = Self::RELEASE_0_9;
 }
 
 impl fmt::Display for FeatureLevel {
