@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import psycopg
 import pytest
 from conftest import WAIT
 from postgres import postgres
@@ -217,3 +218,151 @@ assert last == ("postgres" if connection.pool else "template1")
 assert len(set(pids)) == 1, len(set(pids))
 """
     run(program, ENGINE="engine", OPTIONS=options)
+
+
+QUICK = "laneway._worker._POLL_SECONDS = 0\n"
+
+TRANSACTION_POOLING = "pool_mode=transaction connect_query='SET ROLE pg_monitor; SET search_path = shop'"
+
+TENANTS = """
+import logging
+warnings = []
+logging.getLogger("laneway").addFilter(lambda record: warnings.append(record.getMessage()))
+
+def session():
+    return sql("SELECT concat(current_user, current_setting('search_path'), current_setting('a.b', true))")
+"""
+
+
+@each_pool
+def test_nothing_local_lasts_behind_transaction_pooling(server, run, options):
+    program = """
+def local():
+    with transaction.atomic():
+        sql("SET LOCAL search_path = tenant; SET LOCAL ROLE pg_read_all_data; SET LOCAL a.b = 'local'")
+        sql("SELECT set_config('a.b', 'x', true)")
+        assert session() == "pg_read_all_datatenantx"
+
+def after_a_neighbour():
+    session()
+    # Its cleanup leaves the server's session without saved values.
+    jobs(session)
+    local()
+
+for change in (after_a_neighbour, local):
+    assert [jobs(change, session)[1], session()] == ["pg_monitorshop"] * 2, change
+assert asyncio.run(async_jobs(local, session))[1] == "pg_monitorshop"
+"""
+    with server.pgbouncer(postgres=TRANSACTION_POOLING) as port:
+        run(QUICK + TENANTS + program, PORT=port, OPTIONS=options and {"pool": True})
+
+
+def test_a_setting_whose_earlier_value_is_unknown_stays_with_one_warning(server, run):
+    program = """
+def outside():
+    sql("SET a.b = 6")
+
+@transaction.atomic
+def inside():
+    sql("SET LOCAL a.b = 'local'")
+    sql("SET a.b = 7")
+
+assert jobs(outside, session)[1] == "pg_monitorshop" and not warnings
+assert jobs(inside, session, inside)[1] == "pg_monitorshop7"
+assert len(warnings) == 1 and "SET LOCAL" in warnings[0], warnings
+"""
+    with server.pgbouncer(postgres=TRANSACTION_POOLING) as port:
+        run(QUICK + TENANTS + program, PORT=port)
+
+
+FORKS = """
+import multiprocessing, os
+from django.db import connections
+
+def pid():
+    return sql("SELECT pg_backend_pid()")
+
+def in_child(function):
+    context = multiprocessing.get_context("fork")
+    reader, writer = context.Pipe()
+    child = context.Process(target=lambda: writer.send(function()))
+    child.start()
+    child.join()
+    assert reader.poll()
+    return reader.recv()
+"""
+
+
+def test_jobs_share_a_connection_but_no_session(run):
+    program = """
+from django.db import close_old_connections
+
+def work():
+    close_old_connections()
+    assert change_schema() == DEFAULT
+    return pid()
+
+assert len(set(jobs(*[work] * 50))) == 1
+"""
+    run(QUICK + FORKS + program)
+
+
+@pytest.mark.parametrize("run_jobs", ["jobs(*steps)", "asyncio.run(async_jobs(*steps))"])
+def test_a_forked_child_neither_uses_nor_closes_a_kept_session(run, run_jobs):
+    program = f"""
+def fork():
+    return [in_child(pid), in_child(lambda: connections.close_all() or pid()), pid()]
+
+def close_and_fork():
+    connections.close_all()
+    return [in_child(pid), in_child(pid), pid()]
+
+steps = pid, fork, close_and_fork
+first, forked, closed = {run_jobs}
+assert forked[2] == first and len({{*forked, *closed}}) == 6, (first, forked, closed)
+"""
+    run(QUICK + FORKS + program)
+
+
+def test_a_child_that_leaves_the_job_does_not_reset_its_parents_session(run):
+    program = """
+from laneway._django import fresh_connections
+
+with fresh_connections():
+    sql("SET search_path = parent")
+    if not (child := os.fork()):
+        sys.exit()
+    os.waitpid(child, 0)
+    assert sql("SHOW search_path") == "parent"
+"""
+    run(FORKS + program)
+
+
+def test_a_close_lets_a_job_drop_the_database_that_other_threads_have_used(server, run, name):
+    program = f"""
+import psycopg
+laneway._django.IDLE_SECONDS = 3600
+both = threading.Barrier(2)
+
+with laneway.Client(sys.argv[1]) as client:
+    queue = client.message_queue(uuid.uuid4().hex)
+
+    @queue.job(max_attempts=1)
+    def query(job):
+        pid()
+        both.wait()
+
+    @queue.job(max_attempts=1)
+    def drop(job):
+        connections.close_all()
+        with psycopg.connect({server.url!r}, autocommit=True) as admin:
+            admin.execute('DROP DATABASE "{name}"')
+
+    threading.Thread(target=queue.job_worker(concurrency=2).run).start()
+    for handle in [query.send(), query.send()]:
+        handle.result()
+    drop.send().result()
+"""
+    with psycopg.connect(server.url, autocommit=True) as admin:
+        admin.execute(f'CREATE DATABASE "{name}"')
+    run(QUICK + FORKS + program, NAME=name)

@@ -43,12 +43,15 @@ _thread = _OwnThread()
 @contextmanager
 def fresh_connections() -> Iterator[None]:
     """For a blocking handler, which has its thread's connections to itself."""
+    pid = os.getpid()
     _install_drivers()
     _for_each_connection(_close_if_obsolete, _close_if_broken)
     try:
         yield
     finally:
-        _for_each_connection(_close_unless_persistent, _close_if_obsolete)
+        # A child that the handler has forked shares the sockets with its parent.
+        if os.getpid() == pid:
+            _for_each_connection(_close_unless_persistent, _close_if_obsolete)
 
 
 def close_idle_connections() -> None:
@@ -204,11 +207,12 @@ def _install_drivers(reuses: bool = True) -> None:
         # An alias that no job uses may lack its engine.
         with suppress(Exception):
             each = connections[alias]
-            if each.vendor == "postgresql" and each.settings_dict["CONN_MAX_AGE"] == 0:
-                SettingsGuard(each)
+            if each.vendor != "postgresql" or each.settings_dict["CONN_MAX_AGE"] != 0:
+                continue
+            SettingsGuard(each)
             # An engine with its own `_close` may have a pool to return the session to.
-            if reuses and each.vendor == "postgresql" and each._close.__module__.startswith("django."):
-                each.Database = _thread.drivers[alias] = _django_postgres.ReusingDriver(each.Database)
+            if reuses and each._close.__module__.startswith("django."):
+                each.Database = _thread.drivers[alias] = _django_postgres.ReusingDriver(each.Database, alias)
 
 
 def _connections() -> Any:

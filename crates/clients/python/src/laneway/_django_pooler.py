@@ -6,12 +6,16 @@ takes another's change for the original, and no value moves from one session to 
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
-from ._django_postgres import execute, is_direct
+from ._django_postgres import close_kept, execute, is_direct
+
+_log = logging.getLogger("laneway")
 
 _SETS = re.compile(
     r"(?:^|;)\s*SET\s+(?:SESSION\s+)?(?:ROLE\b|SCHEMA\b|(?!transaction_)([\w.]+)(?:\s*=|\s+TO\b))"
@@ -49,20 +53,24 @@ class SettingsGuard:
         with suppress(connection.Database.Error):
             if connection.autocommit and not is_direct(connection.connection):
                 connection.cursor().close()
-                execute(connection.connection, _SAVE % "")
+                if not connection.connection.info.transaction_status:
+                    execute(connection.connection, _SAVE % "")
                 self._is_active = True
 
     def _save_and_execute(self, run: Callable[..., object], sql: object, *args: object) -> object:
         if not (self._is_active and isinstance(sql, str) and (found := _SETS.findall(sql))):
             return run(sql, *args)
         connection, session = self._connection, self._connection.connection
+        if session.info.transaction_status:
+            # A value that is read here may be local to the transaction, and restoring it would make it last.
+            _warn_once()
+            return run(sql, *args)
         names = "".join(f",{name.lower()}" for match in found for name in match if name)
-        is_idle = not session.info.transaction_status
         # A transaction keeps both statements in one session. A chained one can still choose its isolation.
-        begins = is_idle and session.autocommit
+        begins = session.autocommit
         try:
             with connection.wrap_database_errors:
-                execute(session, "BEGIN;" * begins + _SAVE % names + "; COMMIT AND CHAIN" * is_idle)
+                execute(session, "BEGIN;" * begins + _SAVE % names + "; COMMIT AND CHAIN")
             return run(sql, *args)
         finally:
             if begins and not session.closed:
@@ -74,4 +82,14 @@ class SettingsGuard:
             self._is_active = False
             with suppress(self._connection.Database.Error):
                 execute(self._connection.connection, _RESTORE)
+        close_kept(self._connection)
         self._close()
+
+
+@cache
+def _warn_once() -> None:
+    _log.warning(
+        "a job changed a PostgreSQL setting in the middle of a transaction, where the worker cannot read its "
+        "earlier value; behind transaction pooling, other clients may inherit it unless the job used "
+        "SET LOCAL or set_config(..., true)"
+    )

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import weakref
 from contextlib import suppress
 from typing import Any
 
 # The driver's connections that are known to lead straight to PostgreSQL.
 _direct: weakref.WeakSet[Any] = weakref.WeakSet()
+# The sessions that wait for their thread's next job, by process id. The thread that pops one owns it.
+# A forked child leaves its parent's entries alone, since using or closing them would harm the parent.
+_kept: dict[tuple[int, ReusingDriver], Any] = {}
 
 
 class ReusingDriver:
@@ -16,12 +20,11 @@ class ReusingDriver:
     Django closes and connects as usual, so a subclassed engine drops its caches and repeats its setup.
     """
 
-    def __init__(self, driver: Any) -> None:
-        self._driver = driver
+    def __init__(self, driver: Any, alias: str) -> None:
+        self._driver, self.alias = driver, alias
         self._target: dict[str, object] = {}
         self._cursor_factory: object = None
         self.session: Any = None
-        self.is_idle = False
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._driver, name)
@@ -29,22 +32,29 @@ class ReusingDriver:
     def connect(self, *args: Any, **params: Any) -> Any:
         # An engine may choose another database each time, or only a new password or cursor class.
         target = {key: params[key] for key in params.keys() - {"password", "cursor_factory", "context"}}
-        if self.is_idle and not args and target == self._target:
+        if kept := _kept.pop((os.getpid(), self), None):
             with suppress(self._driver.Error):
-                execute(self.session, "SELECT 1")
-                # An engine may wrap it after each connect.
-                self.session.cursor_factory = self._cursor_factory
-                self.is_idle = False
-                return self.session
-        self.close_if_idle()
+                if not args and target == self._target:
+                    execute(kept, "SELECT 1")
+                    # An engine may wrap it after each connect.
+                    kept.cursor_factory = self._cursor_factory
+                    return kept
+            kept.close()
         self.session, self._target = self._driver.connect(*args, **params), target
         self._cursor_factory = self.session.cursor_factory
         return self.session
 
     def close_if_idle(self) -> None:
-        if self.is_idle:
-            self.is_idle = False
-            self.session.close()
+        if kept := _kept.pop((os.getpid(), self), None):
+            kept.close()
+
+
+def close_kept(connection: Any) -> None:
+    """Closes the alias's kept sessions in all threads, which Django would have closed after their jobs."""
+    if isinstance(connection.Database, ReusingDriver):
+        for _, driver in _kept.copy():
+            if driver.alias == connection.alias:
+                driver.close_if_idle()
 
 
 def is_pooled(connection: Any) -> bool:
@@ -59,7 +69,10 @@ def close(connection: Any) -> None:
             # The pool replaces an expired connection without a warning.
             session._expire_at = 0
     elif isinstance(driver, ReusingDriver) and driver.session is session and _reset(connection):
-        connection.connection, driver.is_idle = None, True
+        connection.connection, _kept[os.getpid(), driver] = None, session
+        # The engine's own method, because the one that jobs call also closes the kept sessions.
+        type(connection).close(connection)
+        return
     connection.close()
 
 
