@@ -1,7 +1,8 @@
 """First attempts at a blocking call's request, on the caller's own thread.
 
 Handing a request to the event loop and aiohttp takes several times the CPU. The loop still watches the nodes,
-makes every retry, and explains a failure to connect.
+makes every retry, and explains a failure to connect. A connection takes its IP address and TLS context from
+the loop's last request, so both trust the same servers, and no caller waits for a resolver without a timeout.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import math
 import selectors
 import signal
 import socket
+import ssl
 from collections.abc import Mapping
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from time import monotonic
@@ -23,7 +25,7 @@ import aiohttp
 from yarl import URL
 
 from . import _json, _uwsgi
-from ._connections import AVOID_HEADER, IDLE_SECONDS_MAX
+from ._connections import AVOID_HEADER, IDLE_SECONDS_MAX, Route
 from ._errors import UnavailableError
 from ._nodes import LATE_SECONDS, Attempt, Health, Node, health_of
 from ._signals import is_from_signal_handler
@@ -35,19 +37,31 @@ _CONNECTIONS_MAX = 16
 _RECONNECT_SECONDS = 10.0
 
 
+def _connect(route: Route, url: URL) -> HTTPConnection:
+    host, tls = url.raw_host or "", route.tls
+    # A context from before gevent's patches cannot wrap its sockets.
+    if url.scheme == "https" and not isinstance(tls, ssl.SSLContext):
+        raise ConnectionError("only the event loop can use this TLS context")
+    http = HTTPSConnection(host, url.port, context=tls) if tls else HTTPConnection(host, url.port)
+    sock = socket.socket(route.family)
+    try:
+        # Connecting cannot be aborted, so a node that is slow at it is left to the event loop.
+        sock.settimeout(LATE_SECONDS)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.connect(route.address)
+        http.sock = tls.wrap_socket(sock, server_hostname=host.rstrip(".")) if tls else sock
+    except BaseException:
+        sock.close()
+        raise
+    return http
+
+
 class _Connection:
-    def __init__(self, node: Node, settings: Settings) -> None:
+    def __init__(self, node: Node, route: Route, settings: Settings) -> None:
         self.node, self._opened_at = node, monotonic()
         url = URL(node.url)
-        host = url.raw_host or ""
-        # Connecting cannot be aborted, so a node that is slow at it is left to the event loop.
-        http = self._http = (
-            HTTPSConnection(host, url.port, timeout=LATE_SECONDS, context=settings.trust.context)
-            if url.scheme == "https"
-            else HTTPConnection(host, url.port, timeout=LATE_SECONDS)
-        )
-        http.connect()
-        self.sock: socket.socket = http.sock
+        self._http = _connect(route, url)
+        self.sock: socket.socket = self._http.sock
         self._reader = self.sock.makefile("rb")
         self._selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
         self._selector.register(self.sock, selectors.EVENT_READ)
@@ -117,7 +131,7 @@ class BlockingTransport(Transport):
     def can_skip_loop(self, node: Node) -> bool:
         """Whether a program can tell `request_here` from `request` only by its speed."""
         return (
-            # Otherwise its name may be slow to resolve, which only the loop can time out.
+            # Otherwise it may be down, and the loop is better at finding that out.
             node.responded_at > max(node.demoted_at, monotonic() - IDLE_SECONDS_MAX)
             and not self.stand_in
             and asyncio._get_running_loop() is not self.loop
@@ -154,9 +168,11 @@ class BlockingTransport(Transport):
             if connection and (connection.node is not node or connection.is_stale):
                 connection.close()
                 connection = None
-            if not connection and monotonic() < self._connect_at.get(node, 0):
-                return None
-            connection = connection or _Connection(node, self.settings)
+            if not connection:
+                route = self._pools.route(node.endpoint)
+                if not route or monotonic() < self._connect_at.get(node, 0):
+                    return None
+                connection = _Connection(node, route, self.settings)
             self._busy.add(connection)
             if attempt.is_aborted or self.is_closed:
                 return None

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 
@@ -32,7 +32,7 @@ _MISROUTED_SECONDS_MAX = 10.0
 
 
 class Trust:
-    """The CA file. Without one, `context` is `None` and the system's CAs apply."""
+    """The CA file. Without one, `context` is `None` and aiohttp's own applies, with the system's CAs."""
 
     def __init__(self, path: str | os.PathLike[str] | None) -> None:
         # A pipe can be read only once.
@@ -93,13 +93,29 @@ class _Resolver(aiohttp.ThreadedResolver):
         ]
 
 
+class Route(NamedTuple):
+    """Where a request of aiohttp went, and the context that verified the server."""
+
+    family: socket.AddressFamily
+    address: Any
+    tls: ssl.SSLContext | None
+    used_at: float
+
+
 class _Connector(aiohttp.TCPConnector):
+    route: Route | None = None
+
     async def connect(self, *args: Any, **options: Any) -> aiohttp.connector.Connection:
         try:
-            return await super().connect(*args, **options)
+            connection = await super().connect(*args, **options)
         except asyncio.CancelledError as error:
             setattr(error, WHILE_CONNECTING, True)
             raise
+        if transport := connection.transport:
+            info = transport.get_extra_info
+            if (sock := info("socket")) and (address := info("peername")):
+                self.route = Route(sock.family, address, info("sslcontext"), monotonic())
+        return connection
 
 
 @dataclass(slots=True, eq=False)
@@ -122,7 +138,7 @@ class Pools:
 
     def acquire(self, endpoint: Endpoint) -> Pool:
         pool = self._current.get(endpoint)
-        if not pool or pool.renewed_at != endpoint.renewed_at or pool.tls is not self._trust.context:
+        if not pool or self._is_outdated(pool, endpoint):
             if pool:
                 self.release(pool)
             self._trust.reload()
@@ -131,6 +147,17 @@ class Pools:
             self._open.add(pool)
         pool.users += 1
         return pool
+
+    def route(self, endpoint: Endpoint) -> Route | None:
+        """That of a recent request, unless the next one would connect anew. Any thread may ask."""
+        pool = self._current.get(endpoint)
+        if not pool or self._is_outdated(pool, endpoint):
+            return None
+        route: Route | None = getattr(pool.session.connector, "route", None)
+        return route if route and monotonic() - route.used_at < IDLE_SECONDS_MAX else None
+
+    def _is_outdated(self, pool: Pool, endpoint: Endpoint) -> bool:
+        return pool.renewed_at != endpoint.renewed_at or pool.tls is not self._trust.context
 
     def release(self, pool: Pool) -> None:
         pool.users -= 1
