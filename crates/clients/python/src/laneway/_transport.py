@@ -12,6 +12,7 @@ import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import nullcontext
+from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
 from time import monotonic
@@ -61,6 +62,11 @@ _NO_BROKER = "start a broker with `laneway dev`, or set LANEWAY_URL to the addre
 _UNTRACED_PATH = re.compile(r"/v1/queues/[^/]+/receive|/api/v1/pop/|/v1/routing")
 _UNRESERVED = re.compile(r"[\w.-]*", re.ASCII)
 _QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
+
+# A running job's worker hears of each call first, because a pause or purge concerns its prefetched jobs.
+before_call: ContextVar[Callable[[str, str], Awaitable[None]] | None] = ContextVar(
+    "laneway_before_call", default=None
+)
 
 
 def backoff(failures: int, last: LanewayError | None = None) -> float:
@@ -438,6 +444,8 @@ class Transport:
         With `takes_turn`, each attempt waits until fewer than `_CALLS_MAX` such are under way.
         With `may_abort`, the caller prefers an unknown outcome to waiting at a silent node.
         """
+        if hook := before_call.get():
+            await hook(method, path)
         content = None if body is None else _json.encode(body)
         deadline = monotonic() + self.settings.delivery_timeout
         retries = Retries(self.nodes, deadline)
