@@ -1,5 +1,6 @@
 """Programs for earlier releases, and brokers of later ones."""
 
+import copy
 import json
 import pickle
 import threading
@@ -20,6 +21,17 @@ PICKLE = (
     b"p30\naI2\naVt\np31\naV1\np32\naI00\naba."
 )
 
+# A delivered message that has failed, written by release 0.8.
+MESSAGE_PICKLE = (
+    b"ccopy_reg\n_reconstructor\np0\n(claneway._message\nMessage\np1\nc__builtin__\nobject\np2"
+    b"\nNtp3\nRp4\n(dp5\nVid\np6\nVm\np7\nsVqueue\np8\nVq\np9\nsVlane\np10\nNsVattempt\np11\nI2\nsVattr"
+    b"ibutes\np12\n(dp13\nVa\np14\nVb\np15\nssV_data\np16\ng0\n(g2\ng2\nNtp17\nRp18\nsV_body\np19\nV"
+    b"[1]\np20\nsV_receipt\np21\nVr\np22\nsV_popped\np23\nNsV_is_in_transaction\np24\nI00\nsV_"
+    b"awaits_commit\np25\nI00\nsV_lost\np26\ng0\n(claneway._message\nFlag\np27\ng2\nNtp28\nRp29\ns"
+    b"V_job\np30\nNsV_first_received_at\np31\nNsVfailure\np32\ncexceptions\nRuntimeError\np33\n"
+    b"(Vboom\np34\ntp35\nRp36\nsV_failure\np37\ng36\nsb."
+)
+
 
 def test_values_that_an_earlier_release_pickled_are_whole():
     limits = Limits(Rate(5, 60), 2, KeyLimits(Rate(1)))
@@ -30,6 +42,30 @@ def test_values_that_an_earlier_release_pickled_are_whole():
     ]
     current = [Sent("a", False, "job"), Rate(5, burst=2)]
     assert pickle.loads(pickle.dumps(current)) == current
+
+
+def test_a_message_that_an_earlier_release_pickled_is_whole():
+    message = pickle.loads(MESSAGE_PICKLE)
+    assert (message.data, message.id, message.attempt, message.attributes) == ([1], "m", 2, {"a": "b"})
+    assert str(message.failure) == "boom" and not message.lease_lost
+    message.fail(error := KeyError())
+    assert message.failure is error
+
+
+@each_kind
+def test_a_delivered_message_can_be_pickled_and_its_copy_fails_alone(client, kind, name, short_polls):
+    def handle(message):
+        copy.copy(message).fail("only the copy")
+        copies.extend(pickle.loads(pickle.dumps(message, each)) for each in (0, pickle.HIGHEST_PROTOCOL))
+
+    queue, copies = Queue(client, kind, name, attempts=1), []
+    queue.fill([1, 2])
+    with queue.working(handle):
+        wait_until(lambda: len(copies) >= 4)
+    assert not queue.api.dead_letters()
+    assert sorted((each.data, each.attempt, each.failure) for each in copies) == [
+        (data, 1, None) for data in (1, 1, 2, 2)
+    ]
 
 
 def test_a_transaction_takes_an_integer_as_its_lane(client, name):

@@ -27,7 +27,7 @@ from ._message import Message
 from ._sync_jobs import run_coroutine
 from ._transport import Settings, StandIn, Transport
 from ._worker.batcher import Batched
-from ._worker.outcomes import fail
+from ._worker.outcomes import conclude
 
 # A job that sends itself again and again would never end without its delay.
 _ATTEMPTS_MAX = 10_000
@@ -84,7 +84,8 @@ class _BatchHandlers:
             results.append(function(each))
 
         def note_failure() -> None:
-            message._failure = next((each._failure for each in copies if each._failure is not None), None)
+            failures = (each._attempt.failure for each in copies)
+            message._attempt.failure = next((each for each in failures if each is not None), None)
 
         async def finish() -> None:
             for result in filter(inspect.isawaitable, results):
@@ -362,8 +363,8 @@ class InMemoryBroker:
                     attempt=sent.attempts,
                     attributes=dict(sent.attributes),
                 )
-                message._job, message._started = job.context(), monotonic()
-                message._last_attempt = sent.options.get("maxAttempts", JOB_ATTEMPTS)
+                message._attempt.record, message._attempt.started = job.context(), monotonic()
+                message._attempt.last_attempt = sent.options.get("maxAttempts", JOB_ATTEMPTS)
                 # An earlier test may have declared the same name.
                 functions[-1]._set_limits(message)
                 return job, functions[-1], message
@@ -373,18 +374,18 @@ class InMemoryBroker:
     def _attempt(self, job: Job, message: Message) -> Iterator[None]:
         try:
             yield
-            if message._failure is not None:
-                raise message._failure
+            if message._attempt.failure is not None:
+                raise message._attempt.failure
         except Exception as error:
             self._fail(job, message, error)
         else:
             with self._lock:
                 if job.sent.state == "running":
-                    job.sent.result = json.loads(message._result or "null")
+                    job.sent.result = json.loads(message._attempt.result or "null")
                     self._end(job, "succeeded")
 
     def _fail(self, job: Job, message: Message, error: Exception) -> None:
-        failure = fail(message, error, None)
+        failure = conclude(message, error, None)
         with self._lock:
             if job.sent.state != "running":
                 return
@@ -396,7 +397,7 @@ class InMemoryBroker:
             if failure.verb == "sleep" and not job.has_unseen_wake:
                 job.sent.state, job.is_asleep, job.signal = "waiting", True, None
             elif failure.verb == "dead-letter" or job.sent.attempts >= (
-                message._last_attempt or JOB_ATTEMPTS
+                message._attempt.last_attempt or JOB_ATTEMPTS
             ):
                 self._end(job, "failed")
                 if run := _run.get():

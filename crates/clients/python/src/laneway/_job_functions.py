@@ -117,7 +117,7 @@ class BaseJob(Generic[C]):
 
     @classmethod
     def _of(cls, client: C, message: Message, report: Report) -> Self:
-        record = message._job or {}
+        record = message._attempt.record
         job = cls(attempt=message.attempt, progress=record.get("progress"), attributes=message.attributes)
         job.id, job.workflow, job.step = (
             record.get("id", message.id),
@@ -127,7 +127,7 @@ class BaseJob(Generic[C]):
         job.name, job.queue, job.max_attempts = (
             message.attributes["job"],
             message.queue,
-            message._last_attempt,
+            message._attempt.last_attempt,
         )
         job.sleeps, job.signal = record.get("sleeps") or 0, record.get("signal")
         job._client, job._message, job._report = client, message, report
@@ -144,7 +144,7 @@ class BaseJob(Generic[C]):
             raise JobCancelled
         text = encode_progress(value)
         self.last_progress = json.loads(text)
-        if self._report and self._message and self._message._job:
+        if self._report and self._message and self._message._attempt.record:
             self._report(self._message, text)
 
     def log(self, text: object) -> None:
@@ -152,7 +152,7 @@ class BaseJob(Generic[C]):
         line = new_line(text)
         if not self._report or not self._message:
             self.logged.append(line["text"])
-        elif self._message._job:
+        elif self._message._attempt.record:
             self._report(self._message, line)
 
     @functools.cached_property
@@ -324,14 +324,10 @@ class Declared(Generic[P]):
         return self._function(job, *args, **kwargs)
 
     def _set_limits(self, message: Message) -> None:
-        """What the sender has given the broker comes first. Otherwise the worker applies the declaration."""
-        record = message._job or {}
-        message._attempts_max = record.get("maxAttempts") or self._attempts_max
-        message._can_dead_letter |= self._always_ends and bool(record)
-        message._backoff = self._retries.get("backoff")
-        if self._attempts_max and not record.get("maxAttempts") and message._can_dead_letter:
-            last = self._attempts_max + (record.get("unstarted") or 0)
-            message._last_attempt = min(last, message._last_attempt or last)
+        attempt = message._attempt
+        attempt.can_dead_letter |= self._always_ends and bool(attempt.record)
+        attempt.backoff = self._retries.get("backoff")
+        attempt.apply_declared_limit(self._attempts_max)
 
     @contextmanager
     def _running(self, job: BaseJob[Any], message: Message) -> Iterator[None]:
@@ -347,7 +343,7 @@ class Declared(Generic[P]):
                 self._declared.get("retry_on", Exception),
                 self._declared.get("give_up_on", ()),
             )
-            message._gives_up = isinstance(error, give_up_on) or not isinstance(error, retry_on)
+            message._attempt.gives_up = isinstance(error, give_up_on) or not isinstance(error, retry_on)
             raise
         finally:
             # A token would be refused if the garbage collector closes an abandoned coroutine.
@@ -363,8 +359,8 @@ class Declared(Generic[P]):
         if inspect.isawaitable(result):
             # Acknowledging it would lose a job whose work never ran.
             raise TypeError(f"the job {self.name!r} returned something that it should have awaited")
-        if message._job and result is not None:
-            message._result = self._signature.encode_result(result)
+        if message._attempt.record and result is not None:
+            message._attempt.result = self._signature.encode_result(result)
         return result
 
 
@@ -417,8 +413,8 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
 
         async def run() -> object:
             arguments = self._signature.decode(message.body)
-            if message._confirm_start:
-                await message._confirm_start()
+            if message._attempt.confirm_start:
+                await message._attempt.confirm_start()
             return self._keep(message, await self._function(job, **arguments))
 
         with self._running(job, message):

@@ -116,7 +116,7 @@ class JobSource(MessageSource):
                 settlements, count, lease, wait, one_per_group, offset, prefetch
             )
         for settlement, rejection in zip(settlements, rejections, strict=True):
-            if settlement.message._started and not (rejection and is_undecided(rejection)):
+            if settlement.message._attempt.started and not (rejection and is_undecided(rejection)):
                 _log_attempt(settlement, rejection)
         return rejections, messages
 
@@ -129,7 +129,7 @@ class JobSource(MessageSource):
     async def cancel(self, message: Message) -> bool:
         """Makes one attempt. After a failure, the job's next delivery leads to another."""
         try:
-            await self._transport.request("POST", f"/v1/jobs/{(message._job or {})['id']}/cancel", b"{}")
+            await self._transport.request("POST", f"/v1/jobs/{message._attempt.record['id']}/cancel", b"{}")
         except LanewayError as error:
             _log.warning("cannot cancel %r, which has no attempts left: %s", message, error)
             return False
@@ -155,7 +155,7 @@ class JobSource(MessageSource):
         """Without `progress`, it sends the job's log, unless its outcome will."""
         if progress:
             self._progress[message] = progress
-        elif not message._ended:
+        elif not message._attempt.ended:
             self._progress.setdefault(message, b"")
         if self._progress and not self._reporter:
             self._reporter = self._transport.spawn(self._keep_reporting())
@@ -198,7 +198,7 @@ class JobSource(MessageSource):
                     continue
                 if self._progress.get(message) is sent[message]:
                     del self._progress[message]
-                    if message._log and message._log.has_new_lines:
+                    if message._attempt.log and message._attempt.log.has_new_lines:
                         self.report(message, b"")
                 if rejection and rejection.code == "receipt_expired":
                     self.on_lost(message)
@@ -208,8 +208,8 @@ class JobSource(MessageSource):
         change: wire.VisibilityChange = {"receipt": message._receipt, "visibilityTimeout": self._lease}
         if progress:
             change["progress"] = msgspec.Raw(progress)
-        if message._log:
-            change["log"] = message._log.take()
+        if message._attempt.log:
+            change["log"] = message._attempt.log.take()
         return change
 
     async def _post_progress(self, changes: Sequence[object]) -> Rejections:
@@ -253,7 +253,7 @@ def _log_attempt(settlement: Settlement, rejection: LanewayError | None) -> None
     if not _log.isEnabledFor(level):
         return
     message, outcome = settlement.message, _outcome(settlement.verb)
-    error, frames = settlement.error, []
+    attempt, error, frames = message._attempt, settlement.error, []
     if rejection and rejection.code == "receipt_expired":
         outcome = "cancelled"
     elif rejection:
@@ -262,8 +262,8 @@ def _log_attempt(settlement: Settlement, rejection: LanewayError | None) -> None
         frames = _FRAME.findall(details.stack or "")
     text = (
         f"queue={_quote(message.queue)} job={_quote(message.attributes.get('job', ''))} "
-        f"id={_quote(message._job['id'] if message._job else message.id)} "
-        f"attempt={message.attempt} seconds={message._ended - message._started:.3f}"
+        f"id={_quote(attempt.record.get('id', message.id))} "
+        f"attempt={message.attempt} seconds={attempt.ended - attempt.started:.3f}"
     )
     if error is not None:
         text += f" error={_quote(error)}"
@@ -302,9 +302,9 @@ class JobRunner:
         self._threads.close()
 
     def _start(self, message: Message) -> asyncio.Future[None]:
-        self._loop, message._started = asyncio.get_running_loop(), monotonic()
-        message._can_dead_letter = self.source.attempts_max != 0
-        message._last_attempt = (message._job or {}).get("maxAttempts") or self.source.attempts_max or None
+        attempt = message._attempt
+        self._loop, attempt.started = asyncio.get_running_loop(), monotonic()
+        attempt.apply_queue_limit(self.source.attempts_max)
         try:
             job = function_for(message, self._jobs)
         except Failed as failure:
@@ -312,31 +312,31 @@ class JobRunner:
             unknown.set_exception(failure)
             return unknown
         job._set_limits(message)
-        record, limit = message._job or {}, message._attempts_max
+        record, limit = attempt.record, attempt.attempts_max
         # The broker does not know a limit that only the worker declares, and a crash reports no failure.
         is_enforced_here = job._always_ends or not record.get("maxAttempts")
-        if limit and message._starts > limit and message._can_dead_letter and is_enforced_here:
+        if limit and attempt.starts > limit and attempt.can_dead_letter and is_enforced_here:
             return asyncio.create_task(self._end_spent(job, message))
         # With a group, a unique key or maxInFlight, the next job could start beside this one.
         is_independent = (
             message.lane is None and not record.get("unique") and not self.source.limits_in_flight
         )
-        message._outlasts_outage = limit == 1 and message._can_dead_letter and is_independent
-        if message._is_last and job._is_async:
-            message._confirm_start = partial(self._starts.confirm, message)
-        elif message._is_last:
-            message._confirm_start = partial(self._starts.confirm_from_thread, message, self._loop)
+        attempt.outlasts_outage = limit == 1 and attempt.can_dead_letter and is_independent
+        if attempt.is_last and job._is_async:
+            attempt.confirm_start = partial(self._starts.confirm, message)
+        elif attempt.is_last:
+            attempt.confirm_start = partial(self._starts.confirm_from_thread, message, self._loop)
         return self._launch(job, message)
 
     async def _end_spent(self, job: Declared[...], message: Message) -> None:
         # The broker knew the limit, so it has no dead-letter queue. The record keeps its last error.
         if job._always_ends and not await self.source.cancel(message):
             raise Postpone(_CANCEL_AGAIN_SECONDS)
-        raise Failed("dead-letter", f"no attempts left: the job allows {message._attempts_max}")
+        raise Failed("dead-letter", f"no attempts left: the job allows {message._attempt.attempts_max}")
 
     def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:
-        message._timeout = job._timeout
-        message._on_timeout = job._declared.get("on_timeout")
+        message._attempt.timeout = job._timeout
+        message._attempt.on_timeout = job._declared.get("on_timeout")
         return self._start_task(message) if job._is_async else self._threads.start(message)
 
     def _handle(self, message: Message) -> Any:
@@ -349,7 +349,7 @@ class JobRunner:
             self._loop.call_soon_threadsafe(self.source.report, message, report)
         elif self.source.hints.get("keepsLogs"):
             # Two threads may write the first line.
-            log = message._log or vars(message).setdefault("_log", DeliveryLog())
+            log = message._attempt.log or vars(message._attempt).setdefault("log", DeliveryLog())
             if log.add(report):
                 # The loop is closed if the job has outlived its client.
                 with contextlib.suppress(RuntimeError):

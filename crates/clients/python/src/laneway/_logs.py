@@ -32,5 +32,7 @@ def set_up_logging(captures: bool = False) -> None:
         log.setLevel(logging.INFO)
     # The one line of each attempt replaces the worker's own remarks on a job.
     log.addFilter(
-        lambda record: not any(isinstance(each, Message) and each._started for each in record.args or ())
+        lambda record: not any(
+            isinstance(each, Message) and each._attempt.started for each in record.args or ()
+        )
     )

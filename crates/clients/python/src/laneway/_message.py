@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import copy
 import json
 import marshal
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _durations, _json
@@ -15,8 +17,10 @@ from ._failures import Failure
 from ._pickles import with_default_fields
 
 if TYPE_CHECKING:
+    from typing_extensions import Self
+
     from . import _wire as wire
-    from ._job_log import DeliveryLog
+    from ._worker.attempt import Attempt
 
 
 UNPARSED: Any = object()
@@ -58,35 +62,8 @@ class Message:
 
     failure: BaseException | None = None
     """For tests: the error that `fail` was given."""
-    # The worker reads this copy, because a handler may keep a `failure` of its own on the message.
-    _failure: BaseException | None = None
-
-    # Only a worker of named jobs sets these: the broker's record, the result as JSON, the log, when the
-    # attempt began and ended, and the job's own limits.
-    _job: Mapping[str, Any] | None = None
-    _result = b""
-    _log: DeliveryLog | None = None
-    _started = _ended = 0.0
-    _timeout: float | None = None
-    _on_timeout: OnTimeout | None = None
-    _attempts_max: int | None = None
-    _can_dead_letter = True
-    # The attempt after which the broker makes it a dead letter, if that is known.
-    _last_attempt: int | None = None
-    _backoff: wire.RetryPolicy | None = None
-    # Its job does not retry the error of this attempt.
-    _gives_up = False
-    # Why the worker has interrupted its handler while the broker may still have the lease.
-    _interruption: str | None = None
-    # Set while the broker awaits the confirmation of its start. For an async job, it returns an awaitable.
-    _confirm_start: Callable[[], Any] | None = None
-    # Its timeout starts again after that confirmation, and this is infinite meanwhile.
-    _timeout_from = 0.0
-    # It is finished, or no other worker can get it. So it is renewed until the broker says that it is lost.
-    _outlasts_outage = False
     # By the broker's clock, and only in a message queue.
     _first_received_at: str | None = None
-    _sentry_scopes: tuple[Any, Any] | None = None
     # Its payload and attributes before the first call of a batch handler.
     _original: tuple[str | bytes, Mapping[str, str]] | None = None
 
@@ -113,16 +90,26 @@ class Message:
         # What settles it in a message queue, and in a lane queue.
         self._receipt = ""
         self._popped: wire.Message | None = None
-        # A transaction that acknowledges it is being committed, or was.
-        self._is_in_transaction = False
-        # A transaction that acknowledges it is still open.
-        self._awaits_commit = False
         self._lost = _NEVER
+
+    @cached_property
+    def _attempt(self) -> Attempt:
+        """A worker sets it. This is for a message that a test has made, or an earlier release has pickled."""
+        # The worker's package imports this module.
+        from ._worker.attempt import Attempt
+
+        return Attempt(self.attempt)
+
+    def __copy__(self) -> Self:
+        twin = object.__new__(type(self))
+        vars(twin).update(vars(self), _attempt=copy.copy(self._attempt))
+        return twin
 
     @property
     def data(self) -> Any:
         """The JSON value. Raises `ValueError` if the body is not JSON."""
-        if self._data is UNPARSED:
+        # A pickle turns `UNPARSED` into another bare object.
+        if self._data is UNPARSED or (type(self._data) is object and self._body is not None):
             self._data = json.loads(self._body or "")
         return self._data
 
@@ -152,19 +139,8 @@ class Message:
             self.attributes = dict(attributes)
         else:
             self._original = self._serialized(), dict(self.attributes)
-        self.failure = self._failure = None
-        self._awaits_commit = False
-
-    @property
-    def _is_last(self) -> bool:
-        """Whether the broker has marked this attempt of a named job as its last."""
-        return bool(self._job and self._job.get("confirmStart"))
-
-    @property
-    def _starts(self) -> int:
-        """The attempts that count towards `_attempts_max`. A limit that the broker knows counts all."""
-        record = self._job or {}
-        return self.attempt - (0 if record.get("maxAttempts") else record.get("unstarted") or 0)
+        self.failure = self._attempt.failure = None
+        self._attempt.awaits_commit = False
 
     @property
     def lease_lost(self) -> bool:
@@ -176,7 +152,8 @@ class Message:
 
         The later messages of its lane or FIFO group then come again without using an attempt, so skip them.
         """
-        self.failure = self._failure = error if isinstance(error, BaseException) else RuntimeError(error)
+        self.failure = error if isinstance(error, BaseException) else RuntimeError(error)
+        self._attempt.failure = self.failure
 
     def wait_for_lease_loss(self, seconds: float | timedelta) -> bool:
         """Blocks for `seconds`, or until the lease is lost, and returns `lease_lost`. Not for asyncio."""

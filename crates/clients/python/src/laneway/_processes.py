@@ -33,7 +33,7 @@ from ._job_functions import AsyncJobFunction, Declared, Report, function_for
 from ._job_worker import JobRunner
 from ._logs import set_up_logging
 from ._message import Message
-from ._worker.outcomes import Failed, fail
+from ._worker.outcomes import Failed, conclude
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -52,7 +52,7 @@ _START_FOLDER = os.getcwd()
 
 
 # What the parent has worked out for an attempt.
-_SHARED = ("_receipt", "_job", "_attempts_max", "_last_attempt", "_backoff", "_can_dead_letter")
+_SHARED = ("record", "attempts_max", "last_attempt", "backoff", "can_dead_letter")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -176,9 +176,9 @@ class ProcessRunner(JobRunner):
             child = await self._hand_over(message)
         except asyncio.CancelledError:
             # It has not begun, so a shutdown costs it nothing.
-            message._interruption = None
+            message._attempt.interruption = None
             raise
-        message._started = time.monotonic()
+        message._attempt.started = time.monotonic()
         try:
             outcome = await asyncio.wait_for(self._outcome(child, message), timeout)
             while "confirm" in outcome:
@@ -196,7 +196,7 @@ class ProcessRunner(JobRunner):
         if failure := outcome.get("failure"):
             verb, text, delay, details = failure
             raise Failed(verb, text, delay, details and ErrorDetails(*details), is_logged=True)
-        message._result = outcome["result"].encode()
+        message._attempt.result = outcome["result"].encode()
 
     def _reuse_or_end(self, child: _Child, memory: int) -> None:
         child.jobs += 1
@@ -213,7 +213,8 @@ class ProcessRunner(JobRunner):
     async def _hand_over(self, message: Message) -> _Child:
         """Returns once a child has begun the job. Only a new child that hangs costs the job an attempt."""
         fields = {name: getattr(message, name) for name in ("body", "id", "queue", "attempt", "attributes")}
-        line = _line(message=fields, shared={name: getattr(message, name) for name in _SHARED})
+        shared = {name: getattr(message._attempt, name) for name in _SHARED}
+        line = _line(message=fields, delivery=message._receipt, shared=shared)
         while True:
             child = self._idle.pop() if self._idle else None
             was_idle = child is not None
@@ -294,7 +295,7 @@ def serve(descriptor: int) -> None:
         if isinstance(value, bytes):
             send(progress=value.decode(), receipt=message._receipt)
         # Nothing reads between jobs, and the writes of a forked process could mix with this one's.
-        elif not message._ended and os.getpid() == pid:
+        elif not message._attempt.ended and os.getpid() == pid:
             with contextlib.suppress(OSError):
                 send(log=value, receipt=message._receipt)
 
@@ -314,13 +315,14 @@ def serve(descriptor: int) -> None:
         for line in lines:
             request = json.loads(line)
             message = Message(**request["message"])
-            vars(message).update(request["shared"], _started=time.monotonic())
+            message._receipt = request["delivery"]
+            vars(message._attempt).update(request["shared"], started=time.monotonic())
             job = function_for(message, jobs)
-            if message._is_last:
-                message._confirm_start = confirm_async if job._is_async else confirm
+            if message._attempt.is_last:
+                message._attempt.confirm_start = confirm_async if job._is_async else confirm
             send(started=True)
             send(**_attempt(job, message, report, loop), memory=_resident_bytes())
-            message._ended = time.monotonic()
+            message._attempt.ended = time.monotonic()
             if not multiprocessing.connection.wait([channel], _django.IDLE_SECONDS):
                 _django.close_idle_connections()
         _django.close_idle_connections()
@@ -345,13 +347,13 @@ def _attempt(
             else:
                 with _django.fresh_connections():
                     job._handle(message, report)
-        return {"result": message._result.decode()}
+        return {"result": message._attempt.result.decode()}
     except BaseException as error:
         if os.getpid() != pid:
             # The job has forked, and this copy must not answer for it.
             raise
         # Only this process has the exception, for an error tracker.
-        failure = fail(message, error, None)
+        failure = conclude(message, error, None)
         details = failure.details and dataclasses.astuple(failure.details)
         return {"failure": [failure.verb, failure.error, failure.delay, details]}
     finally:

@@ -31,7 +31,7 @@ class Starts:
 
     async def confirm(self, message: Message) -> None:
         """Retries while the lease lasts. Raises `CancelledError` if the job must not run."""
-        message._timeout_from = math.inf
+        message._attempt.timeout_from = math.inf
         decided = self._pending[message] = asyncio.Event()
         if not self._sender or self._sender.done():
             self._sender = self._source._transport.spawn(self._send_all())
@@ -39,10 +39,10 @@ class Starts:
             await decided.wait()
         finally:
             self._pending.pop(message, None)
-            message._timeout_from = monotonic()
+            message._attempt.timeout_from = monotonic()
         if message.lease_lost:
             raise asyncio.CancelledError
-        message._confirm_start = None
+        message._attempt.confirm_start = None
 
     def confirm_from_thread(self, message: Message, loop: asyncio.AbstractEventLoop) -> None:
         if not message.lease_lost:
@@ -51,7 +51,7 @@ class Starts:
             while not future.done() and not message.lease_lost:
                 concurrent.futures.wait([future], _LEASE_POLL_SECONDS)
             future.cancel()
-        if message._confirm_start:
+        if message._attempt.confirm_start:
             raise JobCancelled
 
     async def _send_all(self) -> None:

@@ -226,8 +226,8 @@ class JobFunction(Declared[P], Generic[P, R]):
 
         def run() -> object:
             arguments = self._signature.decode(message.body)
-            if message._confirm_start:
-                message._confirm_start()
+            if message._attempt.confirm_start:
+                message._attempt.confirm_start()
             result = self._function(job, **arguments)
             if inspect.isawaitable(result) and any(map(inspect.iscoroutinefunction, self._layers())):
                 return self._keep(message, run_coroutine(message, lambda: result))

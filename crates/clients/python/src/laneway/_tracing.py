@@ -54,7 +54,7 @@ def suppressed() -> Iterator[None]:
 
 
 def processing(message: Message) -> AbstractContextManager[object]:
-    return _span_in_scopes(message) if message._sentry_scopes else _span(message)
+    return _span_in_scopes(message) if message._attempt.sentry_scopes else _span(message)
 
 
 @contextmanager

@@ -69,7 +69,7 @@ class Operations(Generic[H]):
         else:
             raise ValueError("a transaction can acknowledge only a message that a worker has delivered")
         self._acked.append(message)
-        message._awaits_commit = True
+        message._attempt.awaits_commit = True
 
     @overload
     def send(self, call: JobCall, /) -> H: ...
@@ -175,7 +175,7 @@ class Operations(Generic[H]):
     def _end(self) -> None:
         self._is_over = True
         for message in self._acked:
-            message._awaits_commit = False
+            message._attempt.awaits_commit = False
 
     async def _commit(self, client: AsyncClient) -> None:
         self._check_open()
@@ -183,15 +183,15 @@ class Operations(Generic[H]):
         if not (self._operations or self._guards or self._writes or self._timers):
             return
         # Marked first: the commit can end the lease, which the worker must not take for a loss.
-        marked = [message for message in self._acked if not message._is_in_transaction]
+        marked = [message for message in self._acked if not message._attempt.is_in_transaction]
         for message in marked:
-            message._is_in_transaction = True
+            message._attempt.is_in_transaction = True
         try:
             await self._create_job_queues(client)
             await self._post(client._transport)
         except BaseException:
             for message in marked:
-                message._is_in_transaction = False
+                message._attempt.is_in_transaction = False
             raise
 
     async def _create_job_queues(self, client: AsyncClient) -> None:

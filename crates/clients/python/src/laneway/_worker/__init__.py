@@ -18,7 +18,7 @@ from .._transport import backoff
 from .batcher import BatchDispatcher, Batched
 from .dispatcher import Dispatcher, StartHandler
 from .leases import Lease
-from .outcomes import Failed, fail
+from .outcomes import Failed, conclude
 from .planner import POLLS_MAX, Load, Planner, Request
 from .prefetch import JOB_WAIT_SECONDS_MAX, Prefetch
 from .settler import Settler
@@ -227,11 +227,11 @@ class AsyncWorker:
             await asyncio.wait(tasks)
 
     def _enqueue(self, settlement: Settlement) -> None:
-        if settlement.message._is_in_transaction:
+        if settlement.message._attempt.is_in_transaction:
             self._forget(settlement.message)
         else:
-            settlement.message._outlasts_outage = True
-            settlement.message._ended = monotonic()
+            settlement.message._attempt.outlasts_outage = True
+            settlement.message._attempt.ended = monotonic()
             self._settler.add(settlement)
         self._wake.set()
 
@@ -256,7 +256,7 @@ class AsyncWorker:
         if self._dispatcher.runs_tasks or not 0 < len(unsent) < self._source.batch_max:
             return 0
         spare = self._dispatcher.reserve_seconds - self._prefetch.round_trip
-        return min(spare, unsent[0].message._ended + _LINGER_SECONDS - monotonic())
+        return min(spare, unsent[0].message._attempt.ended + _LINGER_SECONDS - monotonic())
 
     def _load(self) -> Load:
         outcomes, messages = self._settler.peek(), self._dispatcher.unfinished
@@ -362,8 +362,9 @@ class AsyncWorker:
         """What to send in place of a settlement that is too large by itself."""
         message = settlement.message
         if settlement.has_result:
-            text = f"the result of {len(message._result)} bytes is too large for the broker or a proxy (413)"
-            return [fail(message, Failed("dead-letter", text), self._dispatcher._backoff(message))]
+            size = len(message._attempt.result)
+            text = f"the result of {size} bytes is too large for the broker or a proxy (413)"
+            return [conclude(message, Failed("dead-letter", text), self._dispatcher._backoff(message))]
         if settlement.details:
             return [replace(settlement, details=None)]
         if settlement.error and len(settlement.error) > _SHORT_ERROR_CHARS:
@@ -415,7 +416,7 @@ class AsyncWorker:
     def _on_decided(self, settlement: Settlement, rejection: LanewayError | None) -> None:
         message = settlement.message
         if rejection and (text := _refusal(settlement, rejection)):
-            self._enqueue(fail(message, Failed("dead-letter", text), self._dispatcher._backoff(message)))
+            self._enqueue(conclude(message, Failed("dead-letter", text), self._dispatcher._backoff(message)))
             return
         if rejection and settlement.verb != "release":
             _log.warning("the %s of %r was rejected: %s", settlement.verb, message, rejection)
@@ -427,10 +428,10 @@ class AsyncWorker:
     def _lose(self, message: Message) -> None:
         batch = self._leases[message].batches[message]
         # A renewal also fails for a message that was settled a moment ago, by the worker or a transaction.
-        if not batch.lost.is_set() and message in batch.messages and not message._is_in_transaction:
+        if not batch.lost.is_set() and message in batch.messages and not message._attempt.is_in_transaction:
             _log.warning("lost the lease of %r", message)
             if self._leases[message].is_overdue and batch in self._dispatcher.running:
-                batch.messages[0]._interruption = "the worker lost its lease"
+                batch.messages[0]._attempt.interruption = "the worker lost its lease"
             # Its handler may never end.
             gate.remove(message)
             self._dispatcher.interrupt(batch)

@@ -14,9 +14,10 @@ from typing import Any
 from .. import _durations, _sentry
 from .._errors import Postpone
 from .._message import Flag, Message
+from .attempt import attempt_of
 from .dispatcher import Dispatcher, error_of
 from .leases import Batch
-from .outcomes import UNCOMMITTED, check_handler, fail
+from .outcomes import check_handler, conclude, failure_of
 from .source import Settlement
 
 _log = logging.getLogger("laneway")
@@ -55,7 +56,7 @@ class Batched:
 
     def __call__(self, call: Message) -> Any:
         messages = list(call.messages) if isinstance(call, _Call) else [call]
-        if any(each._job and "job" in each.attributes for each in messages):
+        if any(attempt_of(each).record and "job" in each.attributes for each in messages):
             raise TypeError(NO_JOBS)
         return self.function(messages)
 
@@ -129,21 +130,21 @@ class BatchDispatcher(Dispatcher):
         self._dispatch()
 
     async def _call(self, part: _Part) -> BaseException | None:
-        messages = [message for _, message in part if not message._is_in_transaction]
+        messages = [message for _, message in part if not attempt_of(message).is_in_transaction]
         if not messages:
             return None
         call = _Call(messages)
         _sentry.fork_scopes(call)
         for batch, message in part:
-            message._lost, message._sentry_scopes = batch.lost, call._sentry_scopes
+            message._lost, attempt_of(message).sentry_scopes = batch.lost, attempt_of(call).sentry_scopes
             message._reset()
         future = self._launch(call)
         self._calls[future] = {batch for batch, _ in part}
         await asyncio.wait([future], timeout=self._timeout)
         timeout = self._timeout or 0
-        while not future.done() and (left := call._timeout_from + timeout - monotonic()) > 0:
+        while not future.done() and (left := attempt_of(call).timeout_from + timeout - monotonic()) > 0:
             await asyncio.wait([future], timeout=min(left, timeout))
-        if any(message._is_in_transaction for message in messages):
+        if any(attempt_of(message).is_in_transaction for message in messages):
             await asyncio.wait([future])
         del self._calls[future]
         if future.done():
@@ -162,13 +163,12 @@ class BatchDispatcher(Dispatcher):
     def _conclude(
         self, batch: Batch, message: Message, error: BaseException | None, unsettled: Counter[Batch]
     ) -> None:
-        first = batch.messages[0]
-        first._is_in_transaction = message._is_in_transaction
-        if error is None:
-            error = RuntimeError(UNCOMMITTED) if message._awaits_commit else message._failure
-        if error is not None and not message._is_in_transaction:
+        first, attempt = batch.messages[0], attempt_of(message)
+        attempt_of(first).is_in_transaction = attempt.is_in_transaction
+        error = failure_of(attempt, error)
+        if error is not None and not attempt.is_in_transaction:
             del self.running[batch], unsettled[batch]
-            self._fail(batch, fail(first, error, self._backoff(first)))
+            self._fail(batch, conclude(first, error, self._backoff(first)))
             self._has_room.set()
             return
         self._settle_first(batch, Settlement(first, "ack"))

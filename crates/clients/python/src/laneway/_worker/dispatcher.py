@@ -12,10 +12,10 @@ from functools import partial
 from time import monotonic
 
 from .. import _sentry
-from .._errors import Sleep
 from .._message import Flag, Message, OnTimeout
+from .attempt import attempt_of
 from .leases import Batch
-from .outcomes import UNCOMMITTED, Failed, fail, is_unknown_job
+from .outcomes import conclude, failure_of, is_unknown_job
 from .prefetch import Prefetch
 from .source import Settlement, Source
 from .suspects import gate
@@ -132,16 +132,16 @@ class Dispatcher:
             self.has_interrupted = True
         for batch in list(self.running):
             if not batch.lost.is_set():
-                batch.messages[0]._interruption = "interrupted by shutdown"
+                attempt_of(batch.messages[0]).interruption = "interrupted by shutdown"
             self.interrupt(batch)
 
     def abandon_jobs(self) -> None:
         """Settles the interrupted jobs whose handlers end only with the process."""
         for batch in list(self.running):
-            if (message := batch.messages[0])._started:
-                if message.attempt == 1 and (message._last_attempt == 1 or message._is_last):
+            if (attempt := attempt_of(batch.messages[0])).started:
+                if attempt.number == 1 and (attempt.last_attempt == 1 or attempt.is_last):
                     # The limit may be the queue's.
-                    message._attempts_max = 1
+                    attempt.attempts_max = 1
                 self._end_run(batch, None)
 
     def close(self) -> None:
@@ -183,7 +183,7 @@ class Dispatcher:
         future = self.running[batch] = self._launch(message)
         batch.started = monotonic()
         future.add_done_callback(partial(self._finished, batch))
-        if timeout := message._timeout or self._timeout:
+        if timeout := attempt_of(message).timeout or self._timeout:
             _call_unless_done(future, timeout, partial(self._time_out, batch, future, timeout))
 
     def _launch(self, message: Message) -> asyncio.Future[None]:
@@ -192,12 +192,15 @@ class Dispatcher:
         return future
 
     def _time_out(self, batch: Batch, future: asyncio.Future[None], timeout: float) -> None:
-        if self.running.get(batch) is not future or (message := batch.messages[0])._is_in_transaction:
+        if self.running.get(batch) is not future:
             return
-        if (left := message._timeout_from + timeout - monotonic()) > 0:
+        attempt = attempt_of(message := batch.messages[0])
+        if attempt.is_in_transaction:
+            return
+        if (left := attempt.timeout_from + timeout - monotonic()) > 0:
             _call_unless_done(future, min(left, timeout), partial(self._time_out, batch, future, timeout))
             return
-        waits = (message._on_timeout or self._on_timeout) == "wait"
+        waits = (attempt.on_timeout or self._on_timeout) == "wait"
         error = self._cancel_late(future, message, timeout, waits)
         if not batch.lost.is_set():
             # The handler sees a lost lease, while the worker keeps the batch in order to fail it.
@@ -240,25 +243,15 @@ class Dispatcher:
         self._has_room.set()
         self._prefetch.on_handled(monotonic() - batch.started)
         message = batch.messages[0]
-        if timed_out := self._timed_out.pop(batch, None):
-            error = timed_out
-        elif error is None:
-            error = RuntimeError(UNCOMMITTED) if message._awaits_commit else message._failure
-        # An interrupted handler may return or fail with its work half done, but it sleeps only on purpose.
-        is_decided = timed_out or message._is_in_transaction or (isinstance(error, Sleep) and message._job)
-        if batch.lost.is_set() and not is_decided:
-            if message._interruption and message._attempts_max == 1 and not message._confirm_start:
-                # Releasing it would run it a second time.
-                interrupted = Failed("nack", message._interruption)
-                self._settle_first(batch, fail(message, interrupted, None))
-            self._close(batch)
-        elif error is None or message._is_in_transaction:
-            if error:
-                _log.error("the handler of %r failed after its transaction", message, exc_info=error)
-            self._settle_first(batch, Settlement(message, "ack"))
+        timed_out = self._timed_out.pop(batch, None)
+        error = failure_of(attempt_of(message), timed_out or error)
+        backoff = None if error is None else self._backoff(message, error)
+        settlement = conclude(message, error, backoff, batch.lost.is_set() and not timed_out)
+        if settlement.verb == "ack":
+            self._settle_first(batch, settlement)
             self._continue(batch)
         else:
-            self._fail(batch, fail(message, error, self._backoff(message, error)))
+            self._fail(batch, settlement)
         self._dispatch()
 
     def _continue(self, batch: Batch) -> None:

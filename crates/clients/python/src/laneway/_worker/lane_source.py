@@ -11,6 +11,7 @@ from .._errors import LanewayError
 from .._message import UNPARSED, Message
 from .._receives import Receives
 from .._transport import Transport, escape, in_halves, new_id
+from .attempt import Attempt
 from .source import NO_HINTS, WANT_HINTS, Rejections, Settlement, Verb, identity
 
 if TYPE_CHECKING:
@@ -140,7 +141,7 @@ class LaneSource:
             attempt=item["deliveryAttempt"],
             attributes={"traceparent": extras["traceparent"]} if extras.get("traceparent") else None,
         )
-        message._popped = item
+        message._popped, message._attempt = item, Attempt(message.attempt)
         return message
 
 

@@ -100,7 +100,7 @@ class Lease:
             )
         self.is_overdue = True
         for message in list(self._messages):
-            if not message._outlasts_outage:
+            if not message._attempt.outlasts_outage:
                 self._lose(message)
 
     def _due(self) -> float:

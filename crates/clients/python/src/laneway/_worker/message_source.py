@@ -16,6 +16,7 @@ from .._errors import LanewayError
 from .._message import Message
 from .._receives import Receives
 from .._transport import Transport, escape, in_halves
+from .attempt import Attempt
 from .source import NO_HINTS, WANT_HINTS, Rejections, Settlement, identity
 
 if TYPE_CHECKING:
@@ -135,7 +136,7 @@ class MessageSource:
             attempt=item["receiveCount"],
             attributes=item["attributes"],
         )
-        message._receipt, message._job = item["receipt"], item.get("job")
+        message._receipt, message._attempt = item["receipt"], Attempt(message.attempt, item.get("job"))
         message._first_received_at = item.get("firstReceivedAt")
         return message
 
@@ -159,7 +160,7 @@ def _without_log(entry: object) -> object:
 
 def _entry(settlement: Settlement) -> object:
     entry = _outcome(settlement)
-    if not (log := settlement.message._log):
+    if not (log := settlement.message._attempt.log):
         return entry
     return (entry if isinstance(entry, dict) else {"receipt": entry}) | {"log": log.take()}
 
@@ -168,7 +169,7 @@ def _outcome(settlement: Settlement) -> object:
     receipt, delay = settlement.message._receipt, math.ceil(settlement.delay or 0)
     match settlement.verb:
         case "ack":
-            result = settlement.message._result
+            result = settlement.message._attempt.result
             return {"receipt": receipt, "result": msgspec.Raw(result)} if result else receipt
         case "release":
             return {"receipt": receipt, "delay": delay} if delay else receipt

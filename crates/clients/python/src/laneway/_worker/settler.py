@@ -90,8 +90,8 @@ class Settler:
             lane = settlement.message.lane
             mixes = not taken or self._source.mixes_verbs or settlement.verb == taken[0].verb
             if mixes and len(taken) < self.limit.count and room > 0 and lane not in passed_over:
-                log = settlement.message._log
-                room -= len(settlement.message._result) + (log.size if log else 0)
+                log = settlement.message._attempt.log
+                room -= len(settlement.message._attempt.result) + (log.size if log else 0)
                 taken.append(settlement)
             else:
                 rest.append(settlement)

@@ -40,7 +40,7 @@ class Settlement:
 
     @property
     def has_result(self) -> bool:
-        return self.verb == "ack" and bool(self.message._result)
+        return self.verb == "ack" and bool(self.message._attempt.result)
 
 
 def is_undecided(rejection: LanewayError) -> bool:

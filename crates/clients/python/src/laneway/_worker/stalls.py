@@ -97,14 +97,14 @@ class Pacer:
 
     async def _hold(self, message: Message, is_start: bool) -> BaseException | None:
         """Suspends the handler's timeout meanwhile. Returns a cancellation, which the handler must get."""
-        before, message._timeout_from = message._timeout_from, math.inf
+        before, message._attempt.timeout_from = message._attempt.timeout_from, math.inf
         try:
             while self._holds(is_start):  # noqa: ASYNC110
                 await asyncio.sleep(_TICK_SECONDS)
         except asyncio.CancelledError as cancellation:
             return cancellation
         finally:
-            message._timeout_from = monotonic() if is_start else before
+            message._attempt.timeout_from = monotonic() if is_start else before
         return None
 
     def _holds(self, is_start: bool) -> bool:

@@ -19,9 +19,9 @@ _EARLY_SECONDS = 0.1
 
 def _isolation(message: Message) -> int:
     """0 unless it is a suspect."""
-    expiries: int = (message._job or {}).get("expiries") or 0
+    expiries: int = message._attempt.record.get("expiries") or 0
     seconds = _ISOLATION_SECONDS[min(expiries, len(_ISOLATION_SECONDS) - 1)]
-    return _ISOLATION_SECONDS[-1] if seconds and message._is_last else seconds
+    return _ISOLATION_SECONDS[-1] if seconds and message._attempt.is_last else seconds
 
 
 class Gate:
@@ -43,12 +43,12 @@ class Gate:
     def screen(self, messages: list[Message]) -> set[Message]:
         """Takes the messages of one response, and returns those that must go back."""
         suspects = [each for each in messages if _isolation(each)]
-        exposed = {*suspects, *(each for each in messages if each._is_last)}
+        exposed = {*suspects, *(each for each in messages if each._attempt.is_last)}
         with self._lock:
             self._exposed |= exposed
             self.suspects.update(suspects)
             if self._suspect and monotonic() >= self._opens_at:
-                if not self._suspect._is_last:
+                if not self._suspect._attempt.is_last:
                     self._exposed.discard(self._suspect)
                 self._suspect = None
             if suspects and not self._suspect:
@@ -70,7 +70,7 @@ class Gate:
 
     def on_postponed(self, message: Message) -> None:
         """It may be held for an hour, which only a last attempt is worth waiting for."""
-        if not message._is_last:
+        if not message._attempt.is_last:
             self.remove(message)
 
     def remove(self, message: Message) -> None:
