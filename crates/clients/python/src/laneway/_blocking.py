@@ -86,10 +86,11 @@ class _Connection:
 
     def round_trip(self, path: str, body: bytes, headers: Mapping[str, str]) -> Response:
         self.idle_since = None
+        deadline = monotonic() + (self.sock.gettimeout() or 0)
         method, length = ("POST", f"Content-Length: {len(body)}\r\n") if body else ("GET", "")
         if _is_instrumented():
             self._http.request(method, self._prefix + path, body or None, {**self._headers, **headers})
-            return self._read(self._http.getresponse())
+            return self._read(self._http.getresponse(), deadline)
         head = f"{method} {self._prefix}{path} HTTP/1.1\r\n{self._header_lines}{_lines(headers)}{length}\r\n"
         self.sock.sendall(head.encode() + body)
         # `http.client` parses headers slowly, so it gets all but a success that has arrived in one piece.
@@ -100,11 +101,18 @@ class _Connection:
             return Response(*found, content)
         # The response closes its reader.
         reader, self._reader = self._reader, self.sock.makefile("rb")
-        return self._read(HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: reader))))
+        return self._read(HTTPResponse(cast(Any, SimpleNamespace(makefile=lambda _: reader))), deadline)
 
-    def _read(self, response: HTTPResponse) -> Response:
+    def _read(self, response: HTTPResponse, deadline: float) -> Response:
         with response:
             response.begin()
+            # `http.client` skips no interim response but 100. Without its headers, `begin` reads the next.
+            while response.status < 200:
+                if (seconds := deadline - monotonic()) <= 0:
+                    raise TimeoutError
+                self.sock.settimeout(seconds)
+                response.headers = cast(Any, None)
+                response.begin()
             content = response.read()
         self.idle_since = None if response.will_close else monotonic()
         return Response(response.status, cast("Mapping[str, str]", response.headers), content)

@@ -10,6 +10,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic
@@ -87,10 +88,30 @@ class _Resolver(aiohttp.ThreadedResolver):
         if threading.main_thread().is_alive():
             with contextlib.suppress(RuntimeError):
                 return await super().resolve(host, port, family)
+        found = await asyncio.wrap_future(_look_up(host, port, family))
         return [
             {"hostname": host, "host": address[0], "port": port, "family": kind, "proto": proto, "flags": 0}
-            for kind, _, proto, _, address in socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)
+            for kind, _, proto, _, address in found
         ]
+
+
+def _look_up(host: str, port: int, family: int) -> Future[Any]:
+    """Resolves a name in a thread of its own, so that the event loop can still time the request out."""
+    future: Future[Any] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(socket.getaddrinfo(host, port, family, socket.SOCK_STREAM))
+        except Exception as error:
+            future.set_exception(error)
+
+    try:
+        threading.Thread(target=run, name="laneway-resolver", daemon=True).start()
+    except RuntimeError:
+        # Python 3.12 starts no thread at exit.
+        run()
+    return future
 
 
 class Route(NamedTuple):
