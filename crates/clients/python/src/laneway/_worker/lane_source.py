@@ -132,6 +132,9 @@ class LaneSource:
     def _message(self, item: wire.Message) -> Message:
         # `body` comes from `_json.decode`, and `traceparent` only from a broker that traces.
         extras = cast(Mapping[str, Any], item)
+        attributes = dict(item.get("headers") or {})
+        if traceparent := extras.get("traceparent"):
+            attributes["traceparent"] = traceparent
         message = Message(
             item.get("data", UNPARSED),
             body=extras.get("body"),
@@ -139,7 +142,7 @@ class LaneSource:
             queue=self.queue,
             lane=item["partition"],
             attempt=item["deliveryAttempt"],
-            attributes={"traceparent": extras["traceparent"]} if extras.get("traceparent") else None,
+            attributes=attributes,
         )
         message._popped, message._attempt = item, Attempt(message.attempt)
         return message
