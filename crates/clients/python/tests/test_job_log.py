@@ -176,3 +176,83 @@ def test_a_test_sees_the_lines_without_a_broker():
         assert lines_of(handle.status()) == [(1, "direct"), (1, "through logging")]
     work(job := laneway.Job())
     assert job.logged == ["direct"]
+
+
+CONFIGURED = """
+import logging, logging.handlers, os, queue, re, sys
+import laneway
+
+laneway._worker._POLL_SECONDS = 0
+
+class Masking(logging.Formatter):
+    def format(self, record):
+        return re.sub(r"\\d{16}", "****", super().format(record))
+
+class MaskingHandler(logging.StreamHandler):
+    def emit(self, record):
+        print(Masking().format(record), file=sys.stderr)
+
+def masking(handler):
+    handler.setFormatter(Masking("%%(levelname)s|%%(message)s"))
+    handler.setLevel(logging.INFO)
+    # It counts, so a second call for one record would show.
+    seen = []
+    handler.addFilter(lambda record: record.msg != "repeated" or seen.append(1) or len(seen) %% 2)
+    return handler
+
+root, log = logging.root, logging.getLogger("shop")
+log.setLevel(logging.DEBUG)
+%s
+
+@laneway.Client().message_queue(os.environ["QUEUE"]).job
+def pay(job):
+    log.debug("secret")
+    log.info("card %%s", "4" * 16)
+    for _ in range(4):
+        log.info("repeated")
+"""
+
+MASKED = ["INFO|card ****", "INFO|repeated", "INFO|repeated"]
+CONSOLE = "masking(logging.StreamHandler())"
+
+
+def captured(shop, setup, *flags):
+    (shop.folder / "configured.py").write_text(CONFIGURED % setup)
+    with shop.working("configured", "--capture-logs", *flags):
+        (handle := shop.send("pay")).result(WAIT)
+        return [text for _, text in lines_of(handle.status())]
+
+
+@pytest.mark.parametrize(
+    ("setup", "flags"),
+    [
+        (f"root.addHandler({CONSOLE})", []),
+        (f"root.addHandler({CONSOLE})", ["--processes", "1"]),
+        (f"log.addHandler({CONSOLE})", []),
+        (f"log.addHandler(logging.FileHandler('debug')); root.addHandler({CONSOLE})", []),
+    ],
+    ids=["root", "processes", "logger", "beside a file"],
+)
+def test_the_flag_copies_what_is_printed_as_it_is_printed(shop, setup, flags):
+    assert captured(shop, setup, *flags) == MASKED
+    assert [line for line in shop.log.read_text().splitlines() if line in MASKED] == MASKED
+
+
+def test_the_flag_copies_what_the_only_handler_writes_to_a_file(shop):
+    setup = "root.addHandler(masking(logging.handlers.RotatingFileHandler('out', maxBytes=1 << 20)))"
+    assert captured(shop, setup) == MASKED
+
+
+@pytest.mark.parametrize("handler", ["MaskingHandler()", "logging.handlers.QueueHandler(queue.Queue())"])
+def test_the_flag_warns_if_it_cannot_know_what_is_printed(shop, handler):
+    assert captured(shop, f"root.addHandler({handler}); logging.getLogger('laneway').propagate = False") == []
+    assert "JobLogHandler" in shop.log.read_text()
+
+
+def test_the_flag_leaves_out_a_logger_that_does_not_propagate(shop):
+    assert captured(shop, f"log.addHandler({CONSOLE}); log.propagate = False") == []
+
+
+def test_the_flag_adds_nothing_to_the_users_own_handler(shop):
+    setup = f"root.addHandler({CONSOLE}); root.addHandler(laneway.JobLogHandler())"
+    assert captured(shop, setup) == ["secret", "card " + "4" * 16] + ["repeated"] * 4

@@ -1,14 +1,17 @@
-"""A job's log: the lines of one delivery, and the handler that takes them from `logging`."""
+"""A job's log: the lines of one delivery, and the ways to take them from `logging`."""
 
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 import time
+import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -71,9 +74,71 @@ class JobLogHandler(logging.Handler):
     """
 
     def emit(self, record: logging.LogRecord) -> None:
-        # The library's tasks serve many jobs, in the context of the one that started them.
-        if (log := running_log.get()) and record.name.partition(".")[0] != "laneway":
+        if log := _log_of(record):
             try:
                 log(self.format(record))
             except Exception:
                 self.handleError(record)
+
+
+def _log_of(record: logging.LogRecord) -> Callable[[object], None] | None:
+    log = running_log.get()
+    # The library's tasks serve many jobs, in the context of the one that started them.
+    return log if log and record.name.partition(".")[0] != "laneway" else None
+
+
+def capture_logs(default: logging.Handler | None) -> None:
+    """Copies what the existing handlers print to the running job's log. `default` is the worker's handler.
+
+    It takes the text that a handler has formatted, so levels and filters have applied, and have run once.
+    """
+    if any(isinstance(each, JobLogHandler) for each in logging.root.handlers):
+        return
+    copied: weakref.WeakSet[logging.LogRecord] = weakref.WeakSet()
+    # A job's log has its own times.
+    brief = logging.Formatter("%(levelname)s %(name)s: %(message)s")
+
+    def format_and_copy(
+        handler: logging.Handler, format: Callable[[logging.LogRecord], str], record: logging.LogRecord
+    ) -> str:
+        text, log = format(record), _log_of(record)
+        if log and record not in copied and handler in _printers(record.name, default):
+            copied.add(record)
+            log(brief.format(record) if handler is default else text)
+        return text
+
+    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
+    for handler in {each for logger in loggers for each in getattr(logger, "handlers", ())}:
+        if handler is default or _writes_as_formatted(handler):
+            handler.format = partial(format_and_copy, handler, handler.format)
+    if not _printers("root", default):
+        logging.getLogger("laneway").warning(
+            "--capture-logs cannot tell what the root logger's handlers print, and copies nothing from them; "
+            "add a laneway.JobLogHandler with your formatter, level and filters"
+        )
+
+
+def _printers(name: str, default: logging.Handler | None) -> Sequence[logging.Handler]:
+    """The handlers that print a logger's records. A file may hold more, so it counts only if alone."""
+    # `getLogger` takes a lock, which could deadlock under that of a handler.
+    found = logging.root.manager.loggerDict.get(name)
+    logger = found if isinstance(found, logging.Logger) else logging.root
+    handlers = set(logger.handlers)
+    while logger.parent and logger.propagate:
+        logger = logger.parent
+        handlers.update(logger.handlers)
+    if logger is not logging.root:
+        return []
+    ignored = (logging.NullHandler, JobLogHandler)
+    handlers = {each for each in handlers if each is not default and not isinstance(each, ignored)}
+    if not handlers:
+        return [default] if default else []
+    console = sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__
+    known = [each for each in handlers if _writes_as_formatted(each)]
+    return known if len(handlers) == 1 else [each for each in known if each.stream in console]
+
+
+def _writes_as_formatted(handler: logging.Handler) -> TypeGuard[logging.StreamHandler[Any]]:
+    """A subclass's own `emit` may still mask or drop the text."""
+    is_standard = type(handler).emit.__module__ in ("logging", "logging.handlers")
+    return is_standard and isinstance(handler, logging.StreamHandler)

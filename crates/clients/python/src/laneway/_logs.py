@@ -6,7 +6,7 @@ import logging
 import re
 from typing import Any
 
-from ._job_log import JobLogHandler
+from ._job_log import capture_logs
 from ._message import Message
 
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
@@ -24,10 +24,8 @@ def set_up_logging(captures: bool = False) -> None:
     handler.setFormatter(_Formatter("%(asctime)s %(levelname)s %(message)s"))
     # This changes nothing if the modules have configured logging.
     logging.basicConfig(handlers=[handler], level=logging.INFO if captures else None)
-    if captures and not any(isinstance(each, JobLogHandler) for each in logging.root.handlers):
-        capture = JobLogHandler()
-        capture.setFormatter(logging.Formatter("%(levelname)s %(name)s: %(message)s"))
-        logging.root.addHandler(capture)
+    if captures:
+        capture_logs(handler)
     if not log.level:
         log.setLevel(logging.INFO)
     # The one line of each attempt replaces the worker's own remarks on a job.
