@@ -2,8 +2,8 @@
 
 import type * as OpenTelemetry from '@opentelemetry/api';
 
-import { textOf } from './errors.js';
-import type { Handler, Message } from './message.js';
+import { Postpone, Sleep, textOf } from './errors.js';
+import type { Delivery, Handler } from './message.js';
 
 const ATTRIBUTES_MAX = 10;
 
@@ -42,7 +42,7 @@ export function untraced<T>(call: () => T): T {
 }
 
 /** Calls the handler, in a span of the sender's trace if the message has one. */
-export function callTraced(handler: Handler, message: Message): unknown {
+export function callTraced(handler: Handler, message: Delivery<unknown>): unknown {
   const parent = api && parseTraceparent(message.attributes.traceparent);
   if (!api || !parent) return handler(message);
   const attributes = {
@@ -58,7 +58,9 @@ export function callTraced(handler: Handler, message: Message): unknown {
     try {
       await handler(message);
     } catch (error) {
-      span.setStatus({ code: api.SpanStatusCode.ERROR, message: textOf(error) });
+      // These fail no attempt. Only a job can sleep.
+      const isDeferral = error instanceof Postpone || (error instanceof Sleep && message.job);
+      if (!isDeferral) span.setStatus({ code: api.SpanStatusCode.ERROR, message: textOf(error) });
       throw error;
     } finally {
       span.end();

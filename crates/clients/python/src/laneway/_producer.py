@@ -164,6 +164,8 @@ class Producer(ABC):
         self.router = Router(transport, self._kind, queue)
         # Set once the client uses the queue for jobs.
         self.create_queue: Callable[[], Awaitable[object]] | None = None
+        # The context of its requests, if it has only one sender.
+        self.context: contextvars.Context | None = None
         self._sticky = sticky or Sticky(transport.nodes)
         # Has an entry for each lane that is ready or in a request.
         self._lanes: dict[str | None, deque[_Send]] = {}
@@ -286,7 +288,7 @@ class Producer(ABC):
         if not self._is_flush_scheduled:
             self._is_flush_scheduled = True
             # In an empty context, an instrumented aiohttp cannot give one sender's trace to a whole request.
-            asyncio.get_running_loop().call_soon(self._flush, context=contextvars.Context())
+            asyncio.get_running_loop().call_soon(self._flush, context=self.context or contextvars.Context())
 
     def _flush(self) -> None:
         self._is_flush_scheduled = False

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import TypeVar
 
 from . import _sentry
+from ._errors import Postpone, Sleep
 from ._message import Message
 
 T = TypeVar("T")
@@ -67,7 +68,7 @@ def _span(message: Message) -> AbstractContextManager[object]:
     """A span for a handler, if its message was sent in a trace."""
     if not _propagator or "traceparent" not in message.attributes:
         return nullcontext()
-    return trace.get_tracer("laneway").start_as_current_span(
+    span = trace.get_tracer("laneway").start_as_current_span(
         f"process {message.queue}",
         context=_propagator.extract(message.attributes),
         kind=trace.SpanKind.CONSUMER,
@@ -78,3 +79,18 @@ def _span(message: Message) -> AbstractContextManager[object]:
             "messaging.message.id": message.id,
         },
     )
+    return _without_deferrals(span, message)
+
+
+@contextmanager
+def _without_deferrals(span: AbstractContextManager[object], message: Message) -> Iterator[None]:
+    """Ends the span before it sees an exception that fails no attempt."""
+    with ExitStack() as stack:
+        stack.enter_context(span)
+        try:
+            yield
+        except (Postpone, Sleep) as error:
+            # Only a job can sleep.
+            if isinstance(error, Postpone) or message._attempt.record:
+                stack.close()
+            raise

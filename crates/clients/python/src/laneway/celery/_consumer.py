@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable, Sequence
 from time import monotonic
 
+from .. import _tracing
 from .._errors import AuthError, LanewayError, NotFoundError
 from .._message import Message
 from .._transport import Retries, backoff
@@ -103,10 +104,12 @@ class Consumer:
         self._source.identify(self._window.limit)
         if not self._receiver or self._receiver.done():
             self._receiver = spawn(self._receive_until_stopped())
-        if self.queue.expires_after:
-            self._upkeep = spawn(self._renew_bindings())
-        elif unprefixed_name != self.queue.name:
-            self._upkeep = spawn(self._warn_of_stranded(Queue(unprefixed_name)))
+        # An idle worker repeats these for ever. The tasks inherit this context.
+        with _tracing.suppressed():
+            if self.queue.expires_after:
+                self._upkeep = spawn(self._renew_bindings())
+            elif unprefixed_name != self.queue.name:
+                self._upkeep = spawn(self._warn_of_stranded(Queue(unprefixed_name)))
 
     async def get(self) -> Message | None:
         transport = self.session.transport

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import logging
 import re
@@ -20,6 +21,7 @@ from typing import Any
 import msgspec
 from xxhash import xxh3_64_hexdigest
 
+from .. import _tracing
 from .._errors import LanewayError, NotFoundError, TransactionError, is_disk_full, of_detail
 from .._kv import Entry
 from .._producer import Buffer, MessageProducer
@@ -209,7 +211,9 @@ class Exchanges:
         """For transient messages, such as events. Those of one moment share a look-up and a request."""
         self._unsent.append((exchange, routing_key, item))
         if not self._publisher or self._publisher.done():
-            self._publisher = self._session.transport.spawn(self._publish_unsent())
+            # An idle worker sends heartbeats for ever. The task inherits this context.
+            with _tracing.suppressed():
+                self._publisher = self._session.transport.spawn(self._publish_unsent())
 
     async def _publish_unsent(self) -> None:
         while self._unsent:
@@ -274,6 +278,7 @@ class Exchanges:
             self._on_sent(name, await transport.call("POST", _messages_path(name), body, headers=headers))
             return
         producer = MessageProducer(transport, self._buffer, queue_reference(name), sticky)
+        producer.context = contextvars.copy_context()
         await asyncio.gather(
             *[await producer.submit(msgspec.json.encode(item), None, None) for item in items]
         )
