@@ -51,6 +51,26 @@ export interface LaneQueueSettings {
   dedupWindowMs?: number;
   /** Deletes messages at this age once every group has handled them. By default they are kept for ever. */
   completedRetentionMs?: number;
+  /** Deletes messages at this age, even if a group has not handled them. The default of 0 means never. */
+  retentionMs?: number;
+  /** Makes a dead letter of a message that a group has not handled at this age. The default of 0 means never. */
+  maxWaitTimeMs?: number;
+  /** Where `retryDelayMs` stops doubling. The default is 5 minutes. */
+  maxRetryDelayMs?: number;
+  /** If false, a message that has spent its attempts is dropped. */
+  deadLetters?: boolean;
+  /** The time between a send and its delivery. */
+  delayMs?: number;
+  /** A lane delivers only after this long without a send. */
+  windowBufferMs?: number;
+  /** The lease of consumers that ask for no length. This library's workers ask for their own. */
+  leaseTimeMs?: number;
+  /** Encrypts the payloads that are sent from now on. The nodes need an encryption key. */
+  encryptionEnabled?: boolean;
+  /** For pops across queues. */
+  namespace?: string;
+  /** For pops across queues. */
+  task?: string;
 }
 
 export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]> {
@@ -108,25 +128,51 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
       'onExhausted',
       'dedupWindowMs',
       'completedRetentionMs',
+      'retentionMs',
+      'maxWaitTimeMs',
+      'maxRetryDelayMs',
+      'deadLetters',
+      'delayMs',
+      'windowBufferMs',
+      'leaseTimeMs',
+      'encryptionEnabled',
+      'namespace',
+      'task',
     ]);
     // JSON would turn these into null, which means no setting.
     for (const [name, value] of Object.entries(settings)) {
       if (typeof value === 'number' && !Number.isFinite(value)) throw invalid(`${name} must be a finite number`);
     }
     const completedRetentionSeconds = toSeconds('completedRetentionMs', settings.completedRetentionMs);
+    const retentionSeconds = toSeconds('retentionMs', settings.retentionMs);
     const options = {
       retryLimit: settings.retryLimit,
       dedupWindowSeconds: toSeconds('dedupWindowMs', settings.dedupWindowMs),
-      retentionEnabled: completedRetentionSeconds ? true : undefined,
+      retentionEnabled: completedRetentionSeconds || retentionSeconds ? true : undefined,
       completedRetentionSeconds,
+      retentionSeconds,
+      maxWaitTimeSeconds: toSeconds('maxWaitTimeMs', settings.maxWaitTimeMs),
+      deadLetterQueue: settings.deadLetters,
+      dlqAfterMaxRetries: settings.deadLetters,
+      delayedProcessing: toSeconds('delayMs', settings.delayMs),
+      windowBuffer: toSeconds('windowBufferMs', settings.windowBufferMs),
+      leaseTime: toSeconds('leaseTimeMs', settings.leaseTimeMs),
+      encryptionEnabled: settings.encryptionEnabled,
+      namespace: settings.namespace,
+      task: settings.task,
     };
     if (!this.transport.hasBroker) return;
     await this.transport.call('POST /api/v1/configure', { body: { queue: this.name, mode: 'merge', options } });
-    const { retryDelayMs: retryBackoffMs, leaseExpiryLimit, onExhausted } = settings;
-    if ((retryBackoffMs ?? leaseExpiryLimit ?? onExhausted) === undefined) return;
+    const {
+      retryDelayMs: retryBackoffMs,
+      maxRetryDelayMs: retryBackoffMaxMs,
+      leaseExpiryLimit,
+      onExhausted,
+    } = settings;
+    if ((retryBackoffMs ?? retryBackoffMaxMs ?? leaseExpiryLimit ?? onExhausted) === undefined) return;
     await this.transport.call('PATCH /api/v1/resources/queues/{queue}/controls', {
       parameter: this.name,
-      body: { retryBackoffMs, leaseExpiryLimit, onExhausted },
+      body: { retryBackoffMs, retryBackoffMaxMs, leaseExpiryLimit, onExhausted },
     });
     if (retryBackoffMs !== undefined) this.#retriesAtOnce = retryBackoffMs === 0;
   }

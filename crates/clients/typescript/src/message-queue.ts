@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 
 import type { Codec } from './codec.js';
 import { command } from './command/registry.js';
-import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
+import { LanewayError, NotFoundError, checkInteger, checkName, checkOptions, errorOf, invalid } from './errors.js';
 import { Group } from './group.js';
 import type { MessageQueueInfo } from './info.js';
 import type { JobResult } from './job/as-json.js';
@@ -68,6 +68,20 @@ export interface MessageQueueSettings {
   encryptionEnabled?: boolean;
   /** Whether a new queue gets the defaults for jobs. Without it, that depends on whether any is declared. */
   jobDefaults?: boolean;
+  /** The limit on a body with its attributes, from 1 KiB to 4 MiB. The default is 256 KiB. */
+  maxMessageBytes?: number;
+  /** Where `retryDelayMs` stops doubling. It needs `retryDelayMs`. */
+  maxRetryDelayMs?: number;
+  /** The time until a new message is delivered, up to 15 minutes. */
+  delayMs?: number;
+  /** FIFO only: where a `dedupId` is unique. The default is `group`, and `queue` must be chosen at creation. */
+  dedupScope?: 'group' | 'queue';
+  /** The lease of consumers that ask for no length. This library's workers ask for their own. */
+  visibilityTimeoutMs?: number;
+  /** Deletes the queue and its messages after this long without a receive. `null` removes that. */
+  expiresAfterMs?: number | null;
+  /** Up to 50. They replace all earlier ones. */
+  tags?: Record<string, string>;
 }
 
 export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]> {
@@ -247,11 +261,24 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       'encryptionEnabled',
       'fairGroups',
       'jobDefaults',
+      'maxMessageBytes',
+      'maxRetryDelayMs',
+      'delayMs',
+      'dedupScope',
+      'visibilityTimeoutMs',
+      'expiresAfterMs',
+      'tags',
     ]);
     const { fifo, deadLetterQueue, maxReceives, retryDelayMs, retentionMs, contentBasedDeduplication } = settings;
     if (maxReceives !== undefined && !deadLetterQueue) throw invalid('maxReceives needs a deadLetterQueue');
     const { limits, onExhausted, deadLetterOnExpiry, encryptionEnabled } = settings;
     if (deadLetterOnExpiry && !deadLetterQueue) throw invalid('deadLetterOnExpiry needs a deadLetterQueue');
+    const { maxMessageBytes, maxRetryDelayMs, expiresAfterMs } = settings;
+    // The broker replaces the whole policy.
+    if (maxRetryDelayMs !== undefined && retryDelayMs === undefined)
+      throw invalid('maxRetryDelayMs needs retryDelayMs');
+    // JSON would turn NaN into null, which means no setting.
+    if (maxMessageBytes !== undefined) checkInteger('maxMessageBytes', maxMessageBytes, 0, Number.MAX_SAFE_INTEGER);
     if (!this.transport.hasBroker) return;
     const existing = await this.info().catch((error: unknown) => {
       if (error instanceof NotFoundError) return undefined;
@@ -260,6 +287,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     const type = (fifo ?? existing?.type === 'fifo') ? 'fifo' : 'standard';
     if (existing) checkType(existing, type);
     const delay = toSeconds('retryDelayMs', retryDelayMs);
+    const maxDelay = toSeconds('maxRetryDelayMs', maxRetryDelayMs);
     const body: QueueRequest = {
       retention: toSeconds('retentionMs', retentionMs),
       contentBasedDeduplication,
@@ -269,13 +297,19 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
             maxReceiveCount: maxReceives ?? existing?.redrive?.maxReceiveCount ?? 5,
           }
         : undefined,
-      retry: delay === undefined ? undefined : { delay, backoff: 'exponential' },
+      retry: delay === undefined ? undefined : { delay, backoff: 'exponential', maxDelay },
       limits: limits && encodeLimits(limits, true),
       onExhausted,
       deadLetterOnExpiry,
       deadLetterOnRetention: settings.deadLetterOnRetention,
       encryptionEnabled,
       fairGroups: settings.fairGroups,
+      maxMessageBytes,
+      delay: toSeconds('delayMs', settings.delayMs),
+      dedupScope: settings.dedupScope,
+      visibilityTimeout: toSeconds('visibilityTimeoutMs', settings.visibilityTimeoutMs),
+      expiresAfter: expiresAfterMs === null ? null : toSeconds('expiresAfterMs', expiresAfterMs),
+      tags: settings.tags,
     };
     // The broker checks these settings as those of a new queue first.
     if (body.deadLetterOnRetention || onExhausted === 'park') body.redrive ??= existing?.redrive ?? undefined;

@@ -92,6 +92,26 @@ class LaneQueueSettings(TypedDict, total=False):
     """Seconds."""
     completed_retention: int | timedelta
     """The age in seconds at which messages that every group has settled are deleted."""
+    retention: int | timedelta
+    """The age in seconds at which messages are deleted, settled or not. 0 means never."""
+    max_wait_time: int | timedelta
+    """The age in seconds at which an unsettled message becomes a dead letter. 0 means never."""
+    max_retry_delay: float | timedelta
+    """Seconds at which `retry_delay` stops doubling."""
+    dead_letters: bool
+    """If false, a message that has spent its attempts is dropped."""
+    delay: int | timedelta
+    """Seconds between a send and its delivery."""
+    window_buffer: int | timedelta
+    """A lane delivers only after this many seconds without a send."""
+    lease_time: int | timedelta
+    """Seconds of a lease, for consumers that ask for no length. This library's workers ask for their own."""
+    encryption_enabled: bool
+    """Encrypts the payloads that are sent from now on. The nodes need an encryption key."""
+    namespace: str
+    """For pops across queues."""
+    task: str
+    """For pops across queues."""
 
 
 class MessageQueueSettings(TypedDict, total=False):
@@ -119,6 +139,20 @@ class MessageQueueSettings(TypedDict, total=False):
     """Encrypts the bodies that are sent from now on. The nodes need an encryption key."""
     job_defaults: bool
     """Whether a new queue gets the defaults for jobs. Without it, that depends on whether any is declared."""
+    max_message_bytes: int
+    """The limit on a body with its attributes, from 1 KiB to 4 MiB."""
+    max_retry_delay: int | timedelta
+    """Seconds at which `retry_delay` stops doubling. It needs `retry_delay`."""
+    delay: int | timedelta
+    """Seconds until a new message is delivered, up to 15 minutes."""
+    dedup_scope: Literal["group", "queue"]
+    """Where a `dedup_id` of a FIFO queue is unique. `queue` must be chosen at creation."""
+    visibility_timeout: int | timedelta
+    """Seconds of a lease, for consumers that ask for no length. This library's workers ask for their own."""
+    expires_after: int | timedelta | None
+    """Seconds without a receive after which the queue is deleted with its messages. `None` removes that."""
+    tags: Mapping[str, str]
+    """Up to 50. They replace all earlier ones."""
 
 
 class AsyncClient:
@@ -434,7 +468,17 @@ class AsyncLaneQueue(BaseLaneQueue):
             "retryLimit": settings.get("retry_limit"),
             "dedupWindowSeconds": _durations.whole_seconds(settings.get("dedup_window")),
             "completedRetentionSeconds": _durations.whole_seconds(settings.get("completed_retention")),
-            "retentionEnabled": True if "completed_retention" in settings else None,
+            "retentionSeconds": _durations.whole_seconds(settings.get("retention")),
+            "retentionEnabled": "completed_retention" in settings or bool(settings.get("retention")) or None,
+            "maxWaitTimeSeconds": _durations.whole_seconds(settings.get("max_wait_time")),
+            "deadLetterQueue": settings.get("dead_letters"),
+            "dlqAfterMaxRetries": settings.get("dead_letters"),
+            "delayedProcessing": _durations.whole_seconds(settings.get("delay")),
+            "windowBuffer": _durations.whole_seconds(settings.get("window_buffer")),
+            "leaseTime": _durations.whole_seconds(settings.get("lease_time")),
+            "encryptionEnabled": settings.get("encryption_enabled"),
+            "namespace": settings.get("namespace"),
+            "task": settings.get("task"),
         }
         if not self._transport.has_broker:
             return
@@ -446,6 +490,8 @@ class AsyncLaneQueue(BaseLaneQueue):
         )
         if "retry_delay" in settings:
             controls["retryBackoffMs"] = math.ceil(_durations.seconds(settings["retry_delay"]) * 1000)
+        if "max_retry_delay" in settings:
+            controls["retryBackoffMaxMs"] = math.ceil(_durations.seconds(settings["max_retry_delay"]) * 1000)
         if controls:
             await self._transport.call("PATCH", f"{self._path()}/controls", controls)
         if controls.get("retryBackoffMs") == 0:
@@ -693,6 +739,23 @@ class AsyncMessageQueue(BaseMessageQueue):
                 "delay": _durations.whole_seconds(settings["retry_delay"]),
                 "backoff": "exponential",
             }
+        if "max_retry_delay" in settings:
+            # The broker replaces the whole policy.
+            if not (retry := body.get("retry")):
+                raise ValueError("max_retry_delay needs retry_delay")
+            retry["maxDelay"] = _durations.whole_seconds(settings["max_retry_delay"])
+        if "max_message_bytes" in settings:
+            body["maxMessageBytes"] = settings["max_message_bytes"]
+        if "delay" in settings:
+            body["delay"] = _durations.whole_seconds(settings["delay"])
+        if "dedup_scope" in settings:
+            body["dedupScope"] = settings["dedup_scope"]
+        if "visibility_timeout" in settings:
+            body["visibilityTimeout"] = _durations.whole_seconds(settings["visibility_timeout"])
+        if "expires_after" in settings:
+            body["expiresAfter"] = _durations.whole_seconds(settings["expires_after"])
+        if "tags" in settings:
+            body["tags"] = dict(settings["tags"])
         limits = settings.get("limits")
         if "limits" in settings:
             body["limits"] = None if limits is None else _jobs.encode_limits(limits, with_burst=True)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
 import logging
-import multiprocessing
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
@@ -22,6 +20,7 @@ from ._async import (
     MessageQueueSettings,
     Start,
 )
+from ._closer import Closer
 from ._errors import LanewayError
 from ._job_functions import Declared, JobOptions, RetryOptions
 from ._job_worker import JobRunner
@@ -75,8 +74,6 @@ M = TypeVar("M", bound=Middleware)
 
 _log = logging.getLogger("laneway")
 
-_CLOSER = "laneway-closer"
-
 
 class Client:
     """Connections to a cluster. Make one and share it: it is safe across threads and forks.
@@ -113,6 +110,7 @@ class Client:
         # them would close connections that the parent still uses.
         self._backends: dict[int, tuple[LoopThread, AsyncClient]] = {}
         self._locks: dict[int, threading.Lock] = {}
+        self._closers: list[Closer] = []
         self._is_closed = False
         # For the calls of `atexit` functions that find no thread of the client. It is closed between them.
         self._exit_client: AsyncClient | None = None
@@ -286,8 +284,13 @@ class Client:
         return self._run(lambda client: client.call(request, headers=headers, timeout=timeout))
 
     def close(self) -> None:
-        """Stops the workers, waits for every send's result, and closes the connections. Also runs at exit."""
-        atexit.unregister(self._close_at_exit)
+        """Stops the workers, waits for every send's result, and closes the connections.
+
+        It also runs at exit, and in the background once the client and all its handles are garbage.
+        """
+        closers, self._closers = self._closers, []
+        for closer in closers:
+            closer.unregister()
         self._exit_client = None
         pid = os.getpid()
         # Handlers that are still running may use the client meanwhile.
@@ -321,26 +324,14 @@ class Client:
             if pid not in self._backends:
                 thread = LoopThread()
                 self._backends[pid] = thread, AsyncClient._of(self._settings, thread.loop)
-                atexit.register(self._close_at_exit)
                 self._closes_at_exit = not is_at_exit()
-                if multiprocessing.parent_process():
-                    threading.Thread(target=self._close_last, name=_CLOSER, daemon=False).start()
+                self._closers.append(Closer(self))
             return self._backends[pid]
 
     def _close_at_exit(self) -> None:
         backend = self._backends.get(os.getpid())
         self.close()
         self._exit_client = backend[1] if backend else AsyncClient._of(self._settings)
-
-    def _close_last(self) -> None:
-        """A child of `multiprocessing` skips `atexit`, but waits for its threads, and so for this one."""
-        while not self._is_closed:
-            # The main thread counts as a daemon if a daemon thread forked the process.
-            threads = [threading.main_thread(), *(each for each in threading.enumerate() if not each.daemon)]
-            if running := [each for each in threads if each.name != _CLOSER and each.is_alive()]:
-                running[0].join(1)
-            else:
-                self._close_at_exit()
 
     def _run(self, call: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
         if self._exit_client and threading.current_thread() is threading.main_thread():
@@ -439,6 +430,8 @@ class Worker:
     def __init__(
         self, client: Client, source: Callable[[Transport], Source], handler: Handler, options: WorkerOptions
     ) -> None:
+        # Its backend would close if the client were collected.
+        self._client = client
         self._thread, backend = client._backend()
         check_blocking_handler(handler)
         pool = HandlerPool(_middleware.around_handler(client._middleware, handler))
@@ -471,7 +464,8 @@ class Worker:
 
 class _JobWorker(Worker):
     def __init__(self, queue: MessageQueue, options: WorkerOptions) -> None:
-        self._thread, backend = queue._client._backend()
+        self._client = queue._client
+        self._thread, backend = self._client._backend()
         runner = JobRunner(backend, queue.name, queue._jobs())
         self._worker, self._end_threads = runner.worker(options), runner.close
 
@@ -652,6 +646,13 @@ class LaneQueue(BaseLaneQueue):
         * `dedup_window` is how long a lane remembers a `dedup_id`. The default is an hour.
         * `completed_retention` deletes messages at this age once every group has handled them. By default
           they are kept for ever.
+        * `retention` deletes messages at this age, even if a group has not handled them. `max_wait_time`
+          makes dead letters of such messages instead.
+        * `max_retry_delay` is where `retry_delay` stops doubling. The default is 5 minutes.
+        * `dead_letters=False` drops a message that has spent its attempts.
+        * `delay` postpones each delivery, and `window_buffer` waits until a lane has had no send for so long.
+        * `encryption_enabled` encrypts the payloads that are sent from now on.
+        * `lease_time`, `namespace` and `task` apply only to consumers that use the HTTP API directly.
 
         The broker stores a lane queue's `retry_delay` of 0 like no setting. Workers of the client that set it
         retry at once; give those of other programs `retry_delay=0`.
@@ -932,6 +933,13 @@ class MessageQueue(BaseMessageQueue):
         * `limits` takes `laneway.Limits`.
         * `fair_groups` lets a standard queue take a `group` without a limit. Groups take turns.
         * `encryption_enabled` encrypts the bodies that are sent from now on.
+        * `max_message_bytes` limits a body with its attributes. The default is 256 KiB, of at most 4 MiB.
+        * `max_retry_delay` is where `retry_delay` stops doubling, and needs that option.
+        * `delay`, of up to 15 minutes, postpones each new message.
+        * `dedup_scope="queue"` makes a `dedup_id` unique in a whole new FIFO queue, instead of in its group.
+        * `expires_after` deletes the queue and its messages after this long without a receive.
+        * `visibility_timeout` is the lease of consumers that ask for no length, unlike this library's.
+        * `tags` replaces the queue's tags.
 
         If jobs are declared for it, a new queue keeps them for 14 days, and then makes them dead letters.
         Without `dead_letter_queue` it also gets ten attempts, a backoff and the queue `NAME-dead`.
