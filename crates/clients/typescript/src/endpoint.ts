@@ -3,6 +3,7 @@
 import type { Socket } from 'node:net';
 
 import type { CaFile } from './ca-file.js';
+import { nextTurn } from './clock.js';
 import { Exchange, type Response } from './exchange.js';
 import { Resolver } from './resolver.js';
 import { untraced } from './tracing.js';
@@ -132,7 +133,9 @@ export class Endpoint {
   }
 
   async close(): Promise<void> {
-    await Promise.all([this.pool, this.#pools.probes, ...this.#draining].map((pool) => pool.destroy()));
+    const ended = Promise.all([this.pool, this.#pools.probes, ...this.#draining].map((pool) => pool.destroy()));
+    // undici reports the end through `queueMicrotask`, which Jest fakes. Sockets close within two turns.
+    await Promise.race([ended, nextTurn().then(() => nextTurn())]);
     this.#dropConnects();
   }
 

@@ -2,6 +2,8 @@
 
 import type { Dispatcher } from 'undici';
 
+import { inNextTurn } from './clock.js';
+
 export interface Response {
   readonly status: number;
   readonly text: string;
@@ -70,6 +72,14 @@ export class Exchange {
     this.isAbandoned = true;
     this.#reject(new Error('the node failed its health check'));
     this.abort();
+  };
+
+  /** Like `abort`, but it does not wait for a name to resolve or a connection to open. */
+  readonly timeOut = (): void => {
+    this.abort();
+    if (this.isSent) return;
+    // After a blocked event loop, the connection's own outcome may be waiting.
+    inNextTurn(() => this.#reject(Object.assign(new Error('timed out'), { code: 'UND_ERR_CONNECT_TIMEOUT' })));
   };
 
   /** A request that waits for its connection ends when that opens or fails. */

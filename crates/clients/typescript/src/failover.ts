@@ -2,6 +2,7 @@
 
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
+import { clearRealInterval, realInterval } from './clock.js';
 import type { Endpoint, Health, Probe } from './endpoint.js';
 import type { Exchange } from './exchange.js';
 import type { Attempt } from './lateness.js';
@@ -125,7 +126,7 @@ export class Failover {
   watch(index: number, request: InFlight): void {
     this.#node(index).requests.add(request);
     this.#usedAt = request.startedAt;
-    this.#timer ??= setInterval(() => this.#tick(), TICK_MS).unref();
+    this.#timer ??= realInterval(() => this.#tick(), TICK_MS).unref();
   }
 
   onResponse(request: InFlight): void {
@@ -138,7 +139,7 @@ export class Failover {
 
   /** Stops the timer until the next request. */
   stop(): void {
-    clearInterval(this.#timer);
+    clearRealInterval(this.#timer);
     this.#timer = undefined;
   }
 

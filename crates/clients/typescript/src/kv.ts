@@ -1,7 +1,6 @@
 /** Keys with versions and expiry. */
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
+import { sleep } from './clock.js';
 import type { Codec } from './codec.js';
 import { checkInteger, checkOptions, invalid } from './errors.js';
 import type { RawJson } from './json.js';

@@ -1,8 +1,8 @@
 /** Locks and semaphores with fencing tokens. */
 
 import { randomUUID } from 'node:crypto';
-import { setTimeout as sleep } from 'node:timers/promises';
 
+import { sleep } from './clock.js';
 import { LanewayError, LockLostError, OutcomeUnknownError, checkInteger, checkOptions } from './errors.js';
 import { toSeconds } from './queue.js';
 import { type Transport, backoffMs } from './transport.js';

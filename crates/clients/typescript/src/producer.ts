@@ -2,6 +2,7 @@
 
 import { randomUUID } from 'node:crypto';
 
+import { inNextTurn } from './clock.js';
 import { InvalidRequestError, LanewayError, OutcomeUnknownError, UnavailableError } from './errors.js';
 import { Fifo } from './fifo.js';
 import type { Router } from './routing.js';
@@ -137,7 +138,7 @@ export class Producer {
   #schedule(): void {
     if (this.#scheduled) return;
     this.#scheduled = true;
-    setImmediate(() => {
+    inNextTurn(() => {
       this.#scheduled = false;
       for (const destination of this.#destinations.values()) {
         while (destination.ready.size > 0 && hasRoom(destination) && this.#requests < REQUESTS_MAX) {

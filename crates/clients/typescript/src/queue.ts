@@ -1,9 +1,9 @@
 /** What both kinds of queue have in common. */
 
 import { AsyncResource } from 'node:async_hooks';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
+import { sleep } from './clock.js';
 import { command } from './command/registry.js';
 import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './errors.js';
 import type { Log } from './logger.js';

@@ -1,3 +1,5 @@
+import { inNextTurn } from './clock.js';
+
 /** Limits the connections of one kind of request. It hands out permits in the order in which they were asked for. */
 export class Semaphore {
   #free: number;
@@ -27,7 +29,7 @@ export class Semaphore {
 
   /** It takes effect in the next turn of the event loop, because undici reuses a connection no sooner. */
   release(): void {
-    setImmediate(() => {
+    inNextTurn(() => {
       const [grant] = this.#waiting;
       if (grant) grant();
       else this.#free++;

@@ -6,13 +6,12 @@ import { mkdtemp, readFile, open } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, type ClientOptions } from './client.js';
+import { sleep } from './clock.js';
 import { checkOptions, textOf } from './errors.js';
-import { type DevControls, devControls } from './testing/dev.js';
+import { type DevControls, devControls, requestOnce } from './testing/dev.js';
 import { redirect } from './testing/modes.js';
-import { request } from './undici.js';
 
 export { type TestJob, type TestJobFields, testJob } from './job/testing.js';
 export { type Commit, recordTransactions, testBatch, testMessage } from './recording.js';
@@ -193,9 +192,7 @@ function listeningUrls(log: string): string[] {
 
 async function isReady(url: string): Promise<boolean> {
   try {
-    const { statusCode, body } = await request(`${url}/readyz`, { reset: true, signal: AbortSignal.timeout(5_000) });
-    await body.dump();
-    return statusCode === 200;
+    return (await requestOnce(url, { method: 'GET', path: '/readyz' }, 5_000)).status === 200;
   } catch {
     return false;
   }

@@ -1,8 +1,7 @@
 /** HTTP requests to the nodes of one cluster, with failover. */
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
 import { CaFile } from './ca-file.js';
+import { hasFakeTimers, sleep } from './clock.js';
 import type { Codec } from './codec.js';
 import { Endpoint, healthOf, is404Page, isFromBroker } from './endpoint.js';
 import {
@@ -329,7 +328,11 @@ export class Transport {
   ): Promise<Response> {
     const node = this.#nodes[index] as Endpoint;
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
-    const { origin, basePath, pool } = testMode.redirect ?? node;
+    const target = testMode.redirect ?? node;
+    // undici waits for the global `setImmediate` before it reuses a connection.
+    const reset = hasFakeTimers() || undefined;
+    if (reset) target.renew(-Infinity);
+    const { origin, basePath, pool } = target;
     const { trusted } = node;
     // A spread would make a new shape for each request.
     const headers = Object.assign({}, this.#headers, request.headers);
@@ -338,6 +341,7 @@ export class Transport {
       method,
       path: basePath + pathOf(template, request.parameter) + (request.query ? queryString(request.query) : ''),
       headers,
+      reset,
       body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
     };
     const start = (): Exchange => new Exchange(pool, options);
@@ -352,7 +356,7 @@ export class Transport {
       canMove: !request.isPinned,
     };
     failover?.watch(index, inFlight);
-    const timer = setTimeout(exchange.abort, limitMs);
+    const timer = setTimeout(exchange.timeOut, limitMs);
     request.signal?.addEventListener('abort', exchange.abort);
     try {
       const response = await exchange.response;
@@ -404,7 +408,7 @@ function isConnectFailure({ code = '', syscall, errors }: SystemError): boolean 
 
 function classify(cause: SystemError, { isAborted, isAbandoned }: Exchange): [code: string, what: string] {
   if (isAbandoned) return ['node_down', 'stopped waiting for'];
-  // This comes first, because a request whose time is up still waits for its connection to fail.
+  // This comes first, because a request whose time is up may never have had a connection.
   if (isConnectFailure(cause)) return ['connect', 'cannot connect to'];
   if (isAborted) return ['timeout', 'no response from'];
   if (TLS_FAILURE.test(cause.code ?? '')) return ['certificate', 'no trusted TLS connection to'];

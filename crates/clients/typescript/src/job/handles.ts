@@ -1,9 +1,9 @@
 /** Reads, awaits and cancels jobs and workflows by their ids. */
 
 import { randomUUID } from 'node:crypto';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
+import { sleep } from '../clock.js';
 import type { Codec } from '../codec.js';
 import { JobError, LanewayError, NEEDS_UPGRADE, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
 import { testMode } from '../testing/switches.js';

@@ -1,7 +1,6 @@
 /** Reads and awaits the states of one client's jobs and workflows. Its limits leave all other requests alone. */
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
+import { sleep } from '../clock.js';
 import { LanewayError } from '../errors.js';
 import { Semaphore } from '../semaphore.js';
 import type { Transport } from '../transport.js';

@@ -1,7 +1,10 @@
 /** Controls the faults and the clock of a running `laneway dev`. */
 
+import type { Dispatcher } from 'undici';
+
 import { checkInteger, errorOf, textOf } from '../errors.js';
-import { request } from '../undici.js';
+import { Exchange, type Response } from '../exchange.js';
+import { Pool } from '../undici.js';
 
 const FAULTS_PATH = '/admin/v1/dev/faults';
 const TIMEOUT_MS = 60_000;
@@ -58,6 +61,16 @@ function describe({ faults, seed, total, events }: Report): string {
   return [`${settings}: ${total} happened, and the last ${lines.length} follow`, ...lines].join('\n');
 }
 
+/**
+ * Uses a connection of its own. undici's `request` would never end under Jest's fake timers.
+ * @internal
+ */
+export function requestOnce(url: string, options: Dispatcher.DispatchOptions, timeoutMs: number): Promise<Response> {
+  const exchange = new Exchange(new Pool(url), { ...options, reset: true });
+  AbortSignal.timeout(timeoutMs).addEventListener('abort', exchange.abort);
+  return exchange.response;
+}
+
 async function call(
   [url, ...others]: readonly string[],
   method: 'GET' | 'PUT' | 'POST',
@@ -66,9 +79,8 @@ async function call(
 ): Promise<unknown> {
   let status: number, reply: unknown;
   try {
-    const signal = AbortSignal.timeout(TIMEOUT_MS);
-    const response = await request(`${url}${path}`, { method, body: JSON.stringify(body), reset: true, signal });
-    [status, reply] = [response.statusCode, await response.body.json()];
+    const response = await requestOnce(url as string, { method, path, body: JSON.stringify(body) }, TIMEOUT_MS);
+    [status, reply] = [response.status, JSON.parse(response.text)];
   } catch (error) {
     // A node may have been killed. An advance that reached it must not be repeated.
     const mayRepeat = method !== 'POST' || (error as NodeJS.ErrnoException).code === 'ECONNREFUSED';

@@ -1,11 +1,13 @@
 /** Keeps the clients of an application under test away from its real broker. */
 
+import { Endpoint } from '../endpoint.js';
 import { checkOptions, invalid } from '../errors.js';
 import { parseUrl } from '../transport.js';
-import { Pool } from '../undici.js';
 import { StandIn } from './stand-in.js';
 import type { SentMessage } from './store.js';
 import { testMode } from './switches.js';
+
+const CONNECT_TIMEOUT_MS = 10_000;
 
 export interface TestMode {
   /** What was sent so far, in order. */
@@ -43,11 +45,10 @@ export function record(): TestMode {
 /** Sends the requests of every client of this process to this broker, without their tokens. Returns what ends that. */
 export function redirect(url: string): () => Promise<void> {
   if (testMode.redirect) throw invalid('the clients are redirected already; stop that first');
-  const { origin, pathname } = parseUrl(url, false);
-  const target = (testMode.redirect = { origin, basePath: pathname.replace(/\/+$/, ''), pool: new Pool(origin) });
+  const target = (testMode.redirect = new Endpoint(parseUrl(url, false), undefined, CONNECT_TIMEOUT_MS));
   return () => {
     if (testMode.redirect === target) testMode.redirect = undefined;
-    return target.pool.destroy();
+    return target.close();
   };
 }
 

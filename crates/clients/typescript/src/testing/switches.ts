@@ -1,7 +1,6 @@
 /** The switches with which `laneway/testing` takes over every client of the process. */
 
-import type { Pool } from 'undici';
-
+import type { Endpoint } from '../endpoint.js';
 import type { BatchHandler } from '../message.js';
 import type { StandIn } from './stand-in.js';
 
@@ -16,5 +15,5 @@ export const testMode: {
   /** Takes the sends instead of a broker. */
   standIn?: StandIn | undefined;
   /** The broker that gets all other requests. */
-  redirect?: { readonly origin: string; readonly basePath: string; readonly pool: Pool } | undefined;
+  redirect?: Endpoint | undefined;
 } = {};

@@ -78,6 +78,7 @@ export class Process {
       close() {}
     }
     this.#modules.set(join(DIST, 'undici.js'), { Pool, buildConnector() {} });
+    this.#modules.set('node:timers', this.#globals);
     this.#modules.set('node:timers/promises', {
       setTimeout: this.sleep,
       setImmediate: () => new Promise(this.#globals.setImmediate),
