@@ -98,7 +98,7 @@ def around_handler(chain: Chain, handler: Callable[[Message], object]) -> Callab
     def handle(message: Message) -> object:
         if not chain:
             return handler(message)
-        results = run(chain, _with_headers(message), lambda: handler(message))
+        results = run(chain, message, lambda: handler(message))
         return results[-1] if results else None
 
     return handler if isinstance(handler, Batched) else handle
@@ -114,16 +114,9 @@ def around_async_handler(
         return value
 
     def handle(message: Message) -> Awaitable[object] | None:
-        return run_async(chain, _with_headers(message), lambda: last(message)) if chain else handler(message)
+        return run_async(chain, message, lambda: last(message)) if chain else handler(message)
 
     return handler if isinstance(handler, Batched) else handle
-
-
-def _with_headers(message: Message) -> Message:
-    """A lane queue carries as headers the attributes that a sender's middleware has set."""
-    if message._popped:
-        message.attributes = {**message._popped.get("headers", {}), **message.attributes}
-    return message
 
 
 def send(

@@ -129,7 +129,7 @@ class Client:
 
         You can change the `attributes` of an `Outgoing`. If you do not call `call_next`, the message is
         acknowledged, or the send fails. In a transaction, a workflow or the outbox, it only adds the message
-        to the request. A lane queue carries attributes as headers, which only a client with middleware reads.
+        to the request. A lane queue carries attributes as headers.
         """
         _middleware.check(middleware, self._is_async)
         self._middleware.append(middleware)

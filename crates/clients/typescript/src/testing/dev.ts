@@ -80,7 +80,7 @@ async function call(
   let status: number, reply: unknown;
   try {
     const response = await requestOnce(url as string, { method, path, body: JSON.stringify(body) }, TIMEOUT_MS);
-    [status, reply] = [response.status, JSON.parse(response.text)];
+    [status, reply] = [response.status, JSON.parse(response.text) as unknown];
   } catch (error) {
     // A node may have been killed. An advance that reached it must not be repeated.
     const mayRepeat = method !== 'POST' || (error as NodeJS.ErrnoException).code === 'ECONNREFUSED';
