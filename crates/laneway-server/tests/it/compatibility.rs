@@ -15,6 +15,8 @@ mod v0_5;
 mod v0_6;
 #[cfg(target_os = "linux")]
 mod v0_7;
+#[cfg(target_os = "linux")]
+mod v0_8;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
