@@ -42,7 +42,7 @@ test('a client that is dropped is collected, and its connection closes', async (
       // The timer that watches the nodes stops after ten idle seconds.
       const now = performance.now.bind(performance);
       performance.now = () => now() + 10_000;
-      do await sleep(50).then(gc);
+      do await sleep(50).then(() => gc());
       while (transport.deref() || sockets.some((socket) => !socket.destroyed));
       console.log(sockets.length > 0);
     });`;
