@@ -94,6 +94,8 @@ enum Part {
     Faults,
     /// Some of the Python tests on Celery 5.3 and 5.6. They too run only when asked for.
     OlderCelery,
+    /// All TypeScript tests on the Node 24 that the variable `NODE_24` names. Only when asked for.
+    Node24,
     /// Programs that run through a new CA, a new master key and a move to the standby. Only when asked for.
     Rotations,
     /// The worker commands with jobs that block, crash and sleep, through deploys and an outage. Only when
@@ -121,6 +123,9 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     }
     if args.only == Some(Part::OlderCelery) {
         return packages::check_older_celery(&binary);
+    }
+    if args.only == Some(Part::Node24) {
+        return packages::check_node_24(&binary);
     }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;

@@ -22,6 +22,10 @@ const DJANGO_PYTHONS: [&str; 3] = ["python3.12", "python3.13", "python3.14"];
 /// The oldest supported Celery and the one that most applications pin, each with its kombu. The newest is in
 /// `requirements-dev.txt`.
 const OLDER_CELERY: [(&str, &str); 2] = [("5.3.0", "5.3.0"), ("5.6.3", "5.6.2")];
+/// The variable with the path of Node 24, which `.ci/run` sets.
+const NODE_24: &str = "NODE_24";
+/// The test files that depend on the runtime: the command, rejections, asynchronous context and timers.
+const NODE_24_SAMPLE: &[&str] = &["command", "fake-timers", "idle-spans", "job-log", "network"];
 const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
 const NPM_OPTIONS: [&str; 5] = [
     "--prefer-offline",
@@ -287,6 +291,10 @@ fn check_typescript(binary: &Path) -> Result<()> {
     run(npm(&package)
         .args(["test", "--ignore-scripts"])
         .env("LANEWAY_BINARY", binary))?;
+    match std::env::var_os(NODE_24) {
+        Some(node) => test_on_node_24(Path::new(&node), NODE_24_SAMPLE, binary)?,
+        None => say(format_args!("TypeScript: set {NODE_24} to test on Node 24 too")),
+    }
     let archive = find(&folder().join("typescript"), "tgz")?.display().to_string();
     let repository = tempfile::tempdir()?;
     for source in [archive, typescript_branch(repository.path())?] {
@@ -299,6 +307,26 @@ fn check_typescript(binary: &Path) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+pub(super) fn check_node_24(binary: &Path) -> Result<()> {
+    let node = std::env::var_os(NODE_24).context("set NODE_24 to the path of Node 24's `node`")?;
+    install_typescript()?;
+    // Node 24 expands the pattern itself.
+    test_on_node_24(Path::new(&node), &["*"], binary)
+}
+
+fn test_on_node_24(node: &Path, names: &[&str], binary: &Path) -> Result<()> {
+    let package = repo::root().join(TYPESCRIPT);
+    let mut command = without_settings(node);
+    command.args(["--test", "--test-concurrency=1"]);
+    for &name in names {
+        let file = format!("test/{name}.test.mjs");
+        // Node would skip a missing file in silence.
+        ensure!(name == "*" || package.join(&file).exists(), "there is no {file}");
+        command.arg(file);
+    }
+    run(command.current_dir(&package).env("LANEWAY_BINARY", binary)).context("on Node 24")
 }
 
 /// Runs a copy of an example in `project`, against a new broker.
