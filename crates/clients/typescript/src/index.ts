@@ -25,7 +25,7 @@ export type { Group } from './group.js';
 export type { LaneQueueInfo, MessageQueueInfo, ScheduleInfo, SubscriptionInfo, TopicInfo } from './info.js';
 export type { AsJson, TypeOptions } from './job/as-json.js';
 export type { JobCall, JobCallOptions, JobSendOptions } from './job/call.js';
-export type { Job, KeyedCalls, LoggingJob } from './job/context.js';
+export type { Job, JobContext, KeyedCalls, LoggingJob } from './job/context.js';
 export type { JobDefinition, JobOptions } from './job/definition.js';
 export type { JobFilter, JobHandle, JobStatus, WaitOptions, WorkflowHandle, WorkflowStatus } from './job/handles.js';
 export type { DeclareOptions, JobSender, StandardSchema } from './job/sender.js';

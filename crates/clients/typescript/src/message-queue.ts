@@ -8,7 +8,7 @@ import { LanewayError, NotFoundError, checkInteger, checkName, checkOptions, err
 import { Group } from './group.js';
 import type { MessageQueueInfo } from './info.js';
 import type { JobResult } from './job/as-json.js';
-import type { Job, LoggingJob } from './job/context.js';
+import type { Job, JobContext } from './job/context.js';
 import { RETENTION_SECONDS_MAX, createWithDefaults } from './job/defaults.js';
 import { JobDefinition, type JobOptions } from './job/definition.js';
 import { JobHandle } from './job/handles.js';
@@ -146,12 +146,12 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
    */
   job<Input, Output, R>(
     name: string,
-    handler: (args: Output, job: LoggingJob) => R,
+    handler: (args: Output, job: JobContext) => R,
     options: JobOptions & { schema: StandardSchema<Input, Output> },
   ): JobDefinition<Input, JobResult<R>>;
   job<Args = void, R = unknown>(
     name: string,
-    handler: (args: Args, job: LoggingJob) => R,
+    handler: (args: Args, job: JobContext) => R,
     options?: JobOptions & { schema?: undefined },
   ): JobDefinition<Args, JobResult<R>>;
   /** The released signature, which `Parameters` must still find. */
@@ -160,7 +160,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     handler: (args: Args, job: Job) => R,
     options?: JobOptions & { schema?: undefined },
   ): JobDefinition<Args, JobResult<R>>;
-  job(name: string, handler: (args: unknown, job: LoggingJob) => unknown, options: JobOptions = {}): JobDefinition {
+  job(name: string, handler: (args: unknown, job: JobContext) => unknown, options: JobOptions = {}): JobDefinition {
     return new JobDefinition(this.#jobs, this.#sendJob, name, handler, options);
   }
 

@@ -52,17 +52,24 @@ export interface Job {
   add(step: string, calls: KeyedCalls): Promise<number>;
 }
 
-/** What a handler gets. */
+/** A job that has `log`. */
 export interface LoggingJob extends Job {
   /** Adds a line of up to 4 KiB to the job's log, which keeps its last 16 KiB. It never throws. */
   log(text: unknown): void;
 }
 
+/** What a handler gets. It is not an interface, because a program may have added a `group` of its own to `Job`. */
+export type JobContext = LoggingJob & {
+  /** The tenant or FIFO group that it was sent with. Pass it on to the jobs that this one sends. */
+  readonly group?: string | undefined;
+};
+
 /** @internal */
-export class RunningJob implements LoggingJob {
+export class RunningJob implements JobContext {
   readonly id: string;
   readonly name: string | undefined;
   readonly queue: string;
+  readonly group: string | undefined;
   readonly maxAttempts: number | undefined;
   readonly attempt: number;
   readonly attributes: Readonly<Record<string, string>>;
@@ -86,6 +93,7 @@ export class RunningJob implements LoggingJob {
     this.id = delivery.job?.id ?? delivery.id;
     this.name = delivery.attributes.job;
     this.queue = delivery.queue;
+    this.group = delivery.lane;
     this.maxAttempts = maxAttemptsOf(declared, delivery);
     this.attempt = delivery.attempt;
     this.attributes = delivery.attributes;

@@ -19,7 +19,7 @@ import { checkHandler } from '../queue.js';
 import { type RetryOptions, encodeRetries } from '../retries.js';
 import { checkOnTimeout } from '../worker/calls.js';
 import { insteadOf } from '../worker/details.js';
-import { type Job, type LoggingJob, encodeValue } from './context.js';
+import { type Job, type JobContext, encodeValue } from './context.js';
 import { parseGuarded } from './integers.js';
 import type { Attempt, JobQueue } from './queue.js';
 import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema, describe } from './sender.js';
@@ -63,7 +63,7 @@ export interface JobOptions extends RetryOptions {
 /** What a queue's `job` returns. `Args` is the type of its arguments, and `R` that of its result. */
 export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, R> {
   readonly #queue: JobQueue;
-  readonly #handler: (args: unknown, job: LoggingJob) => unknown;
+  readonly #handler: (args: unknown, job: JobContext) => unknown;
   readonly #options: JobOptions;
 
   /** @internal */
@@ -71,7 +71,7 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
     queue: JobQueue,
     send: Send,
     name: string,
-    handler: (args: unknown, job: LoggingJob) => unknown,
+    handler: (args: unknown, job: JobContext) => unknown,
     options: JobOptions,
   ) {
     checkHandler(handler);
@@ -128,7 +128,7 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
   #start(attempt: Attempt, args: unknown, job: Job): unknown {
     const handler = this.#handler;
     // Only a job that a test has written by hand lacks `log`.
-    const handle = (): unknown => handler(args, job as LoggingJob);
+    const handle = (): unknown => handler(args, job as JobContext);
     return attempt instanceof Delivery ? startHandler(attempt, handle) : handle();
   }
 

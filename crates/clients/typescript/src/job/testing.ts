@@ -4,7 +4,7 @@ import { exactCodec } from '../codec.js';
 import { checkOptions, invalid } from '../errors.js';
 import { lineOf } from '../worker/job-log.js';
 import type { JobCall } from './call.js';
-import { type Job, type LoggingJob, encodeValue, keyedCalls } from './context.js';
+import { type Job, type JobContext, encodeValue, keyedCalls } from './context.js';
 
 export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'log' | 'results' | 'add'>> {
   /** What `job.results` returns for each step. */
@@ -19,11 +19,12 @@ export interface TestJob extends Job {
 }
 
 /** The second argument of a job's `run`. */
-export function testJob(fields: TestJobFields = {}): TestJob & LoggingJob {
+export function testJob(fields: TestJobFields & Pick<JobContext, 'group'> = {}): TestJob & JobContext {
   checkOptions('testJob', fields, [
     'id',
     'name',
     'queue',
+    'group',
     'maxAttempts',
     'attempt',
     'attributes',
@@ -37,7 +38,7 @@ export function testJob(fields: TestJobFields = {}): TestJob & LoggingJob {
   ]);
   const { results = {}, ...given } = fields;
   const logged: string[] = [];
-  const job: TestJob & LoggingJob = {
+  const job: TestJob & JobContext = {
     id: undefined,
     attempt: 1,
     sleeps: 0,
