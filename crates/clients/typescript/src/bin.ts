@@ -4,12 +4,15 @@
 import { inspect, parseArgs } from 'node:util';
 
 import { captureConsole, capturing } from './command/capture.js';
-import { log, logAttempt, logWarning } from './command/log.js';
+import type { HealthAddress } from './command/health-server.js';
+import { Health } from './command/health.js';
+import { log, logAttempt, logTo, logWarning } from './command/log.js';
 import { type Declarations, flushSends, loadModules } from './command/modules.js';
 import { Pool, type PoolOptions } from './command/pool.js';
 import { command } from './command/registry.js';
 import { owningRejections, watchRejections } from './command/rejections.js';
 import { isReloaded, runWithReload } from './command/reload.js';
+import { whenEmpty } from './command/until-empty.js';
 import { LanewayError, checkInteger, invalid, printable, textOf } from './errors.js';
 import { createJobWorker, inThisProcess } from './job/worker.js';
 import { type WorkOptions, runUntilSignal } from './queue.js';
@@ -31,6 +34,11 @@ Runs the jobs and handlers that the modules declare or import, until SIGTERM or 
   --start-timeout SECONDS       fail an attempt whose new child process takes longer to load the modules (default 120)
   --lease SECONDS               how long the jobs of a dead worker stay with it (default 30)
   --shutdown-timeout SECONDS    how long a stop waits for running jobs (default 25)
+  --cancel-timeout SECONDS      how long they then have to end once cancelled (default: 4.5, or 10 with --shutdown-timeout)
+  --until-empty                 exit once the queues have no ready job, and none runs here
+  --health-port PORT            serve GET /livez and GET /readyz on this port
+  --health-host HOST            the address for that port (default: all interfaces)
+  --log-to TARGET               write this command's lines to stderr, or give them to the client's logger (default: stderr)
   --capture-logs                also write what a job gives to console to the job's log
   --prune-schedules             delete the schedules of the served queues that no job declares any more
   --reload                      restart when a source file under the current folder changes
@@ -46,12 +54,17 @@ const NUMBER_FLAGS = {
   'start-timeout': { type: 'string' },
   lease: { type: 'string' },
   'shutdown-timeout': { type: 'string' },
+  'cancel-timeout': { type: 'string' },
+  'health-port': { type: 'string' },
 } as const;
 
 const FLAGS = {
   ...NUMBER_FLAGS,
   queue: { type: 'string', multiple: true },
   'on-timeout': { type: 'string' },
+  'health-host': { type: 'string' },
+  'log-to': { type: 'string', default: 'stderr' },
+  'until-empty': { type: 'boolean' },
   'capture-logs': { type: 'boolean' },
   'prune-schedules': { type: 'boolean' },
   reload: { type: 'boolean' },
@@ -64,6 +77,10 @@ interface Settings {
   readonly options: WorkOptions;
   /** Only with `--processes`. */
   readonly pool: PoolOptions | undefined;
+  readonly cancelTimeoutMs: number | undefined;
+  readonly health: HealthAddress | undefined;
+  readonly endsWhenEmpty: boolean;
+  readonly usesLogger: boolean;
   readonly capturesLogs: boolean;
   readonly prunesSchedules: boolean;
   readonly reloads: boolean;
@@ -77,6 +94,9 @@ function parseFlags(): Settings | undefined {
   if (values.concurrency && values.processes) throw invalid('use --concurrency or --processes, not both');
   if ((values['max-jobs-per-process'] ?? values['max-memory-per-process']) && !values.processes)
     throw invalid('--max-jobs-per-process and --max-memory-per-process need --processes');
+  if (values['health-host'] !== undefined && !values['health-port']) throw invalid('--health-host needs --health-port');
+  if (values['until-empty'] && values.reload) throw invalid('use --until-empty or --reload, not both');
+  if (!['stderr', 'logger'].includes(values['log-to'])) throw invalid("--log-to must be 'stderr' or 'logger'");
   const number = (flag: keyof typeof NUMBER_FLAGS, min: number, max: number, scale = 1): number | undefined => {
     const text = values[flag];
     if (text === undefined) return undefined;
@@ -93,8 +113,11 @@ function parseFlags(): Settings | undefined {
     shutdownTimeoutMs: number('shutdown-timeout', 0, 86_400, 1000),
   };
   const capturesLogs = values['capture-logs'] ?? false;
+  const cancelTimeoutMs = number('cancel-timeout', 0, 86_400, 1000);
+  const port = number('health-port', 1, 65_535);
   const pool = {
     capturesLogs,
+    cancelTimeoutMs,
     startTimeoutMs: number('start-timeout', 0.001, 86_400, 1000) ?? 120_000,
     jobsMax: number('max-jobs-per-process', 1, 1e9) ?? Infinity,
     memoryBytesMax: number('max-memory-per-process', 1, 1e9, 2 ** 20) ?? Infinity,
@@ -104,6 +127,10 @@ function parseFlags(): Settings | undefined {
     queueNames: values.queue,
     options,
     pool: values.processes === undefined ? undefined : pool,
+    cancelTimeoutMs,
+    health: port === undefined ? undefined : { port, host: values['health-host'] },
+    endsWhenEmpty: values['until-empty'] ?? false,
+    usesLogger: values['log-to'] === 'logger',
     capturesLogs,
     prunesSchedules: values['prune-schedules'] ?? false,
     reloads: values.reload ?? false,
@@ -133,6 +160,15 @@ async function choose({ modules, queueNames, capturesLogs }: Settings): Promise<
 /** An error that ends one worker stops the others too. */
 async function serve(settings: Settings, { queues, handlers }: Declarations): Promise<void> {
   const { modules, options, prunesSchedules } = settings;
+  command.workers = new Set();
+  command.cancelTimeoutMs = settings.cancelTimeoutMs;
+  if (settings.usesLogger)
+    logTo(
+      new Map([
+        ...[...queues].map(([name, { context }]) => [name, context.log] as const),
+        ...handlers.map(({ queue, context }) => [queue, context.log] as const),
+      ]),
+    );
   const pool = settings.pool && new Pool(modules, settings.pool);
   const workers = [
     ...[...queues.values()].map((queue) => {
@@ -149,6 +185,7 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
   ];
   const stop = (): void => {
     command.isExiting = true;
+    command.health?.beat();
     for (const worker of workers) worker.stop();
   };
   const run = async (): Promise<void> => {
@@ -159,6 +196,7 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
   };
   onDisconnect = stop;
+  if (settings.endsWhenEmpty) whenEmpty(() => (log('INFO', 'empty', {}), stop()));
   watchRejections();
   await runUntilSignal({ run, stop }, logWarning);
 }
@@ -182,7 +220,9 @@ async function main(): Promise<void> {
   if (!settings) return void process.stdout.write(USAGE);
   if (isReloaded) process.once('disconnect', () => onDisconnect());
   if (isReloaded && !process.connected) return onDisconnect();
-  const running = settings.reloads && !isReloaded ? runWithReload() : serve(settings, await choose(settings));
+  const supervises = settings.reloads && !isReloaded;
+  if (settings.health && !supervises) command.health = await Health.listen(settings.health);
+  const running = supervises ? runWithReload() : serve(settings, await choose(settings));
   await running.then(
     () => exit(0),
     (error) => exit(1, error),

@@ -36,6 +36,12 @@ export class Log {
 
   readonly warn = (text: string): void => this.#logger.warn(`laneway: ${printable(text)}`);
 
+  /** A line of the worker command. A logger without `info` gets only the warnings. */
+  line(level: 'INFO' | 'WARNING', text: string): void {
+    if (level === 'WARNING') this.#logger.warn(`laneway: ${text}`);
+    else (this.#logger as { info?(text: string): void }).info?.(`laneway: ${text}`);
+  }
+
   error(text: string, error: unknown): void {
     const line = `laneway: ${printable(text)}`;
     // The console would print the error's control characters, and the credentials in an HTTP client's error.

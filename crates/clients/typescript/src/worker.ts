@@ -3,7 +3,7 @@
 import { AsyncResource } from 'node:async_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
-import { command } from './command/registry.js';
+import { type WorkerStatus, command } from './command/registry.js';
 import { AuthError, LanewayError, UnavailableError, textOf } from './errors.js';
 import type { Log } from './logger.js';
 import type { Delivery, Handler } from './message.js';
@@ -37,7 +37,7 @@ const FLUSH_MS = 10_000;
 const SHUTDOWN_TIMEOUT_MS = 25_000;
 /** After that default, the worker command waits this long for cancelled handlers, and exits within 30 s. */
 const ABANDON_MS = 4_500;
-/** The least time for the outcomes of the handlers that it abandons. */
+/** The least time for the outcome of its last handler. */
 const ABANDON_FLUSH_MS = 1_000;
 /** How long a stop retries the report of its lost receives. It covers a failover, and delays a stop in an outage. */
 const REPORT_MS = 3_000;
@@ -102,9 +102,12 @@ export class QueueWorker<R> implements Worker {
   #warnedAt = -Infinity;
   #wasOutage = false;
   #scheduled = false;
+  #isReceiving = false;
+  #settledAt = -Infinity;
+  #emptyAt = -Infinity;
   #stoppedAt: number | undefined;
   #cancelledAt = Infinity;
-  #abandonedAt = -Infinity;
+  #flushUntil = -Infinity;
   #reportUntil = Infinity;
   #fatal: Error | undefined;
   #finish: (() => void) | undefined;
@@ -133,6 +136,7 @@ export class QueueWorker<R> implements Worker {
       failed,
       settled: (batch) => {
         this.#leases.delete(batch);
+        if (command.pollMs) this.#settledAt = performance.now();
         settings.gate?.leave(batch);
         this.#outcomes.giveUp(batch.deliveries);
       },
@@ -142,6 +146,7 @@ export class QueueWorker<R> implements Worker {
 
   async run(): Promise<void> {
     this.#scope = new AsyncResource('LanewayWorker');
+    command.workers?.add(this);
     this.#stalls.open(performance.now());
     const timer = setInterval(() => this.#tick(), TICK_MS);
     await new Promise<void>((resolve) => {
@@ -170,6 +175,20 @@ export class QueueWorker<R> implements Worker {
     this.#applyLimit();
     reidentify(this.#source.identity, concurrency);
     this.#schedule();
+  }
+
+  /** @internal */
+  status(): WorkerStatus {
+    const isBusy = this.#leases.size + this.#running.size > 0 || this.#source.hasLostReceives;
+    return {
+      queue: this.#source.queue,
+      leaseMs: this.#source.leaseMs,
+      isReceiving: this.#isReceiving,
+      running: [...this.#running].flatMap(({ current }) => current ?? []),
+      isFull: this.#busy >= this.#concurrency,
+      busyAt: isBusy ? performance.now() : this.#settledAt,
+      emptyAt: this.#emptyAt,
+    };
   }
 
   #applyLimit(): void {
@@ -256,9 +275,12 @@ export class QueueWorker<R> implements Worker {
       for (const batch of this.#running) this.#cancel(batch, 'shutdown', 'the worker is stopping');
       this.#cancelledAt = Math.min(this.#cancelledAt, now);
     }
-    if (command.isExiting && now >= this.#cancelledAt + (shutdownTimeoutMs === undefined ? ABANDON_MS : FLUSH_MS))
-      for (const batch of this.#running) this.#abandon(batch, now);
-    if (now >= this.#cancelledAt + FLUSH_MS && now >= this.#abandonedAt + ABANDON_FLUSH_MS) {
+    if (command.isExiting && this.#running.size > 0) {
+      this.#flushUntil = now + ABANDON_FLUSH_MS;
+      const cancelTimeoutMs = command.cancelTimeoutMs ?? (shutdownTimeoutMs === undefined ? ABANDON_MS : FLUSH_MS);
+      if (now >= this.#cancelledAt + cancelTimeoutMs) for (const batch of this.#running) this.#abandon(batch, now);
+    }
+    if (now >= this.#cancelledAt + FLUSH_MS && now >= this.#flushUntil) {
       this.#warn('stopped with unsettled messages, which come again when their leases end');
       this.#finish?.();
     }
@@ -267,7 +289,6 @@ export class QueueWorker<R> implements Worker {
   /** Settles a batch as if its cancelled handler had ended, which the end of the process will bring about. */
   #abandon(batch: Batch<R>, now: number): void {
     const { current } = batch;
-    this.#abandonedAt = now;
     if (current && !batch.ending) {
       const ending = this.#outcomes.endingOf(batch, current, current.signal.reason) ?? RELEASE;
       this.#outcomes.observe(batch, current, ending, now - batch.startedAt);
@@ -302,13 +323,14 @@ export class QueueWorker<R> implements Worker {
     const isReport = this.#stoppedAt !== undefined;
     const failures = this.#receiveFailures;
     const requestedAt = performance.now();
+    const waitMs = poll ? (command.pollMs ?? TUNING.longPollMs) : 0;
     try {
       const received = await this.#source.receive({
         limit: request.size,
         prefetch: request.kind === 'poll' ? undefined : request.prefetch,
         onePerGroup: this.#prefetch.wantsOnePerGroup,
         acks,
-        waitMs: poll ? TUNING.longPollMs : 0,
+        waitMs,
         node: poll && this.#transport.pick(this.#transport.pick() + poll.node),
         signal,
       });
@@ -319,6 +341,13 @@ export class QueueWorker<R> implements Worker {
       this.#planner.noteResponse(request.size, deliveries.length, performance.now(), received.mayPrefetchJobs);
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
+      if (poll && deliveries.length === 0 && performance.now() - requestedAt > waitMs - TICK_MS)
+        this.#emptyAt = Math.max(this.#emptyAt, requestedAt);
+      if (!this.#isReceiving) {
+        this.#isReceiving = true;
+        // The first handler may block the next heartbeat.
+        command.health?.beat();
+      }
       if (deliveries.length > 0) this.#accept(received, request, requestedAt);
     } catch (error) {
       this.#settler.apply(acks, []);
@@ -505,8 +534,9 @@ export class QueueWorker<R> implements Worker {
     const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
     for (const delivery of deliveries) delivery.scope = scope;
     this.#stalls.noteStart(scope, this.#busy);
-    const result = scope.runInAsyncScope(handle);
     const { timeout } = this.#settings;
+    if (timeout) for (const delivery of deliveries) command.health?.noteCall(delivery, timeout.ms);
+    const result = scope.runInAsyncScope(handle);
     return timeout ? withTimeout(result, deliveries, timeout) : result;
   }
 

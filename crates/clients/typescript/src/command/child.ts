@@ -1,24 +1,22 @@
 /** The program of a child process. Its arguments are the parent's process id, `--capture-logs` as a boolean, and the modules. It runs one job at a time. */
 
+import { writeSync } from 'node:fs';
 import { Worker } from 'node:worker_threads';
 
-import { textOf } from '../errors.js';
+import { LanewayError, textOf } from '../errors.js';
 import { RunningJob } from '../job/context.js';
 import type { JobQueue } from '../job/queue.js';
 import { findJob } from '../job/worker.js';
 import { Delivery } from '../message.js';
 import { callTraced } from '../tracing.js';
 import { detailsOf } from '../worker/details.js';
-import { countLines, hasNewLines } from '../worker/job-log.js';
+import { lineOf } from '../worker/job-log.js';
 import { captureConsole, runningLog } from './capture.js';
 import { flushSends, loadModules } from './modules.js';
-import { type Assignment, type Instruction, type Report, encodeThrown } from './protocol.js';
+import { type Assignment, type Instruction, REPORTS_FD, type Report, encodeThrown } from './protocol.js';
 
 /** Keeps a tight loop from filling the channel. */
 const PROGRESS_INTERVAL_MS = 50;
-/** So many lines of an interval go at once, in case the job then hangs or crashes. */
-const PROMPT_LINES_MAX = 10;
-/** A process that is about to exit can write only as much as the channel takes at once. */
 const ERROR_CHARS_MAX = 1_024;
 /** It has its own thread, because a handler may block the main one for ever. Windows keeps the id of a dead parent. */
 const WATCHDOG = `
@@ -31,11 +29,19 @@ const WATCHDOG = `
   }, 200);
 `;
 
-/** The callback takes the error of a channel that the parent has closed. */
 function report(message: Report): void {
-  process.send?.(message, undefined, undefined, () => undefined);
+  const bytes = Buffer.from(`${JSON.stringify(message)}\n`);
+  for (let written = 0; written < bytes.length;) {
+    try {
+      written += writeSync(REPORTS_FD, bytes, written);
+    } catch (error) {
+      // Any other error means that the parent has gone.
+      if (!['EAGAIN', 'EINTR'].includes((error as NodeJS.ErrnoException).code ?? '')) return;
+    }
+  }
 }
 
+let latest: Delivery<string> | undefined;
 let onConfirmed: (() => void) | undefined;
 
 /** The parent kills this process if the broker does not confirm the start. */
@@ -45,7 +51,7 @@ function confirmStart(): Promise<void> {
 }
 
 async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolean): Promise<void> {
-  const delivery = new Delivery(assignment, assignment.receipt);
+  const delivery = (latest = new Delivery(assignment, assignment.receipt));
   let confirmed: Promise<void> | undefined;
   if (assignment.job?.confirmStart) delivery.confirmStart = () => (confirmed ??= confirmStart());
   let unsent: string | undefined;
@@ -55,17 +61,10 @@ async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolea
     report({ laneway: 'progress', progress: unsent });
     [unsent, sentAt] = [undefined, performance.now()];
   };
-  const sendLog = (): void => {
-    if (!isRunning || !hasNewLines(delivery)) return;
-    report({ laneway: 'log', log: delivery.log });
-    delivery.linesSent = countLines(delivery);
+  const log = (value: unknown): void => {
+    if (isRunning && delivery.keepsLog) report({ laneway: 'log', text: lineOf(value) });
   };
-  let [lines, linesSince] = [0, -Infinity];
-  const onLine = (): void => {
-    if (performance.now() - linesSince >= PROGRESS_INTERVAL_MS) [lines, linesSince] = [0, performance.now()];
-    if (++lines <= PROMPT_LINES_MAX) sendLog();
-  };
-  const timer = setInterval(() => (flush(), sendLog()), PROGRESS_INTERVAL_MS);
+  const timer = setInterval(flush, PROGRESS_INTERVAL_MS);
   const save = (progress: string): void => {
     unsent = progress;
     if (performance.now() - sentAt >= PROGRESS_INTERVAL_MS) flush();
@@ -74,7 +73,7 @@ async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolea
   try {
     await callTraced(async () => {
       const job = findJob(queue, delivery);
-      const running = new RunningJob(queue.context.transport, job, delivery, save, onLine);
+      const running = new RunningJob(queue.context.transport, job, delivery, save, log);
       const execute = (): Promise<string | undefined> => job.execute(delivery, running);
       const result = capturesLogs ? runningLog.run((text) => running.log(text), execute) : execute();
       outcome = { laneway: 'returned', result: await result };
@@ -84,7 +83,6 @@ async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolea
   }
   clearInterval(timer);
   flush();
-  sendLog();
   isRunning = false;
   report({ laneway: 'memory', bytes: process.memoryUsage.rss() });
   report(outcome);
@@ -108,6 +106,8 @@ async function main([parent, captures, ...modules]: string[]): Promise<void> {
   const { queues } = await loadModules(modules);
   process.on('message', (instruction: Instruction) => {
     if (instruction === 'confirmed') return onConfirmed?.();
+    if (instruction === 'cancel')
+      return latest?.cancel(new LanewayError('the worker is stopping', { code: 'shutdown' }));
     const queue = queues.get(instruction.queue);
     if (!queue) throw new Error(`the modules no longer have jobs for the queue ${JSON.stringify(instruction.queue)}`);
     report({ laneway: 'started' });

@@ -1,7 +1,8 @@
-/** The worker command's lines on standard error. */
+/** The worker command's lines, on standard error or for the application's logger. */
 
 import { dirname } from 'node:path';
 
+import type { Log } from '../logger.js';
 import type { Observer } from '../worker/outcomes.js';
 
 const OUTCOMES = { release: 'released', sleep: 'sleeping', fail: 'failed', deadLetter: 'dead-lettered' } as const;
@@ -11,6 +12,13 @@ const WRITE_CHARS_MAX = 4_000;
 /** The lines of one response's acks share a write and a time. */
 let unwritten = '';
 let time = '';
+
+/** With `--log-to logger`, the logger of each served queue. */
+let loggers: ReadonlyMap<unknown, Log> | undefined;
+
+export function logTo(byQueue: ReadonlyMap<string, Log>): void {
+  loggers = byQueue;
+}
 
 function flush(): void {
   const text = unwritten;
@@ -23,12 +31,18 @@ export function log(
   event: string,
   fields: Record<string, string | number | undefined>,
 ): void {
+  let text = event;
+  for (const name in fields) if (fields[name] !== undefined) text += ` ${name}=${quote(String(fields[name]))}`;
+  try {
+    if (loggers) return (loggers.get(fields.queue) ?? [...loggers.values()][0])?.line(level, text);
+  } catch {
+    // A logger that throws must not cost a job its outcome, so the line goes to standard error.
+  }
   if (!unwritten) {
     time = new Date().toISOString();
     queueMicrotask(flush);
   }
-  let line = `${time} ${level} ${event}`;
-  for (const name in fields) if (fields[name] !== undefined) line += ` ${name}=${quote(String(fields[name]))}`;
+  const line = `${time} ${level} ${text}`;
   if (unwritten.length + line.length > WRITE_CHARS_MAX) flush();
   unwritten += `${line}\n`;
   if (event !== 'succeeded') flush();
@@ -50,14 +64,14 @@ export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, ou
       attempt,
       seconds: (ms / 1000).toFixed(3),
       error: failure?.error,
-      at: failure && placeOf(failure.details?.stack ?? ''),
+      at: failure && placeOf(failure.details?.stack),
     },
   );
 };
 
 /** The file and line of the first frame that is neither in Node.js nor in this package. */
-function placeOf(stack: string): string | undefined {
-  const places = Array.from(stack.matchAll(/^ +at (?:.* \()?(.+:\d+):\d+\)?$/gm), ([, place = '']) => place);
+export function placeOf(stack: string | null | undefined): string | undefined {
+  const places = Array.from((stack ?? '').matchAll(/^ +at (?:.* \()?(.+:\d+):\d+\)?$/gm), ([, place = '']) => place);
   return places.find((place) => !place.startsWith('node:') && !place.startsWith(dirname(__dirname)));
 }
 

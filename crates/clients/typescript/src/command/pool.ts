@@ -2,20 +2,26 @@
 
 import { type ChildProcess, fork } from 'node:child_process';
 import { join } from 'node:path';
+import { createInterface } from 'node:readline';
+import type { Readable } from 'node:stream';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { LanewayError, Postpone } from '../errors.js';
 import type { Executor } from '../job/worker.js';
 import type { Delivery } from '../message.js';
 import { withTimeout } from '../worker/calls.js';
 import { type ErrorDetails, withDetails } from '../worker/details.js';
+import { addLine } from '../worker/job-log.js';
 import { log, logWarning } from './log.js';
 import { START_FOLDER } from './modules.js';
-import { type Assignment, type Instruction, type Report, decodeThrown } from './protocol.js';
+import { type Assignment, type Instruction, REPORTS_FD, type Report, decodeThrown } from './protocol.js';
 
 const HAS_GROUPS = process.platform !== 'win32';
 /** The pause after a child has failed to start. */
 const RESTART_DELAY_MS = 1_000;
 const EXIT_TIMEOUT_MS = 5_000;
+/** The wait for the last reports of a child that has ended, in case one of its programs holds the pipe open. */
+const DRAIN_TIMEOUT_MS = 1_000;
 
 export interface PoolOptions {
   readonly startTimeoutMs: number;
@@ -23,6 +29,8 @@ export interface PoolOptions {
   readonly jobsMax: number;
   readonly memoryBytesMax: number;
   readonly capturesLogs: boolean;
+  /** Without it, a stop kills a child as soon as it cancels its job. */
+  readonly cancelTimeoutMs: number | undefined;
 }
 
 /** It starts children on demand, so the worker's concurrency bounds their number. */
@@ -39,9 +47,14 @@ export class Pool {
 
   readonly execute: Executor = async (_job, delivery, timeoutMs) => {
     const child = this.#take();
-    const kill = (): void => child.kill();
-    delivery.signal.addEventListener('abort', kill);
     let isAssigned = false;
+    const kill = (): void => {
+      const { cancelTimeoutMs } = this.#options;
+      const isStop = (delivery.signal.reason as LanewayError).code === 'shutdown';
+      if (isStop && isAssigned && cancelTimeoutMs) child.cancel(cancelTimeoutMs);
+      else child.kill();
+    };
+    delivery.signal.addEventListener('abort', kill);
     try {
       // Loading the modules has a timeout of its own.
       await child.ready;
@@ -58,6 +71,8 @@ export class Pool {
       throw new Postpone(RESTART_DELAY_MS);
     } finally {
       delivery.signal.removeEventListener('abort', kill);
+      // A cancelled handler may have passed its timeout since.
+      if (delivery.hasTimedOut) child.kill();
       this.#return(child);
     }
   };
@@ -109,7 +124,7 @@ class Child {
       detached: HAS_GROUPS,
       // JSON could not carry a bigint.
       serialization: 'advanced',
-      stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
+      stdio: ['ignore', 'inherit', 'inherit', 'ipc', 'pipe'],
     });
     const timer = setTimeout(() => {
       this.isHung = true;
@@ -119,17 +134,23 @@ class Child {
     }, startTimeoutMs);
     const loaded = new Promise((resolve, reject) => (this.#waiter = { resolve, reject }));
     this.ready = loaded.finally(() => clearTimeout(timer));
-    this.#process.on('message', (report: Report | null) => report && this.#hear(report));
+    // Without a listener, Node.js would keep all that the application sends for a process manager.
+    this.#process.on('message', () => undefined);
+    const drained = this.#readReports();
     this.ended = new Promise((resolve) => {
-      const end = (how: string): void => {
+      const end = async (how: string): Promise<void> => {
         this.kill();
+        await Promise.race([drained, sleep(DRAIN_TIMEOUT_MS, undefined, { ref: false })]);
         const cause = this.#uncaught ? ` after an uncaught error: ${this.#uncaught.text}` : '';
         const error = new LanewayError(`the job's process ${how}${cause}`, { code: 'process_died' });
         this.#waiter?.reject(this.#uncaught ? withDetails(error, this.#uncaught.details) : error);
         resolve(how);
       };
-      this.#process.on('error', (error) => end(`failed (${error.message})`));
-      this.#process.on('exit', (code, signal) => end(signal ? `was killed by ${signal}` : `exited with code ${code}`));
+      this.#process.on('error', (error) => void end(`failed (${error.message})`));
+      this.#process.on(
+        'exit',
+        (code, signal) => void end(signal ? `was killed by ${signal}` : `exited with code ${code}`),
+      );
     });
   }
 
@@ -154,6 +175,12 @@ class Child {
         keepsLog,
       } satisfies Assignment);
     });
+  }
+
+  /** Aborts the signal of its job, and leaves it `ms` to end. */
+  cancel(ms: number): void {
+    if (this.#process.connected) this.#process.send('cancel' satisfies Instruction);
+    setTimeout(() => this.kill(), ms).unref();
   }
 
   kill(): void {
@@ -184,12 +211,27 @@ class Child {
     );
   }
 
+  /** Resolves once it has heard the last one. */
+  #readReports(): Promise<unknown> {
+    // A process that could not be started may have no pipes.
+    const input = this.#process.stdio?.[REPORTS_FD] as Readable | undefined;
+    if (!input) return Promise.resolve();
+    const lines = createInterface({ input }).on('line', (line) => {
+      try {
+        this.#hear(JSON.parse(line) as Report);
+      } catch {
+        // The child was killed in the middle of a line.
+      }
+    });
+    return new Promise((resolve) => lines.on('close', resolve).on('error', resolve));
+  }
+
   #hear(report: Report): void {
     if (report.laneway === 'ready') this.#waiter?.resolve(undefined);
     else if (report.laneway === 'started') this.hasStarted = true;
     else if (report.laneway === 'confirm') this.#confirmStart();
     else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
-    else if (report.laneway === 'log' && this.#delivery) this.#delivery.log = report.log;
+    else if (report.laneway === 'log' && this.#delivery) addLine(this.#delivery, report.text);
     else if (report.laneway === 'memory') this.memoryBytes = report.bytes;
     else if (report.laneway === 'uncaught') this.#uncaught = report;
     else if (report.laneway === 'returned') this.#waiter?.resolve(report.result);

@@ -9,8 +9,11 @@ export type Assignment = Pick<
   'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog'
 >;
 
-/** `confirmed` is the response to a child's `confirm`: it may call the job's handler. */
-export type Instruction = Assignment | 'confirmed';
+/** `confirmed` is the response to a child's `confirm`: it may call the job's handler. `cancel` aborts the job's signal. */
+export type Instruction = Assignment | 'confirmed' | 'cancel';
+
+/** A child writes its reports to this pipe as lines of JSON. Unlike `process.send`, that leaves none in a process that dies. */
+export const REPORTS_FD = 4;
 
 export interface Thrown {
   readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Sleep' | 'Error';
@@ -19,11 +22,10 @@ export interface Thrown {
   readonly details: ErrorDetails;
 }
 
-/** The tag's name keeps these apart from what an application sends for a process manager. */
 export type Report =
   | { readonly laneway: 'ready' | 'started' | 'confirm' }
   | { readonly laneway: 'progress'; readonly progress: string }
-  | { readonly laneway: 'log'; readonly log: Delivery<string>['log'] }
+  | { readonly laneway: 'log'; readonly text: string }
   | { readonly laneway: 'memory'; readonly bytes: number }
   | { readonly laneway: 'returned'; readonly result: string | undefined }
   | { readonly laneway: 'uncaught'; readonly text: string; readonly details: ErrorDetails }

@@ -1,8 +1,10 @@
-/** What the modules declare while the worker command loads them. In any other program, nothing is collected. */
+/** What the worker command shares with the modules and workers of its process. In any other program, it is empty. */
 
 import type { JobQueue } from '../job/queue.js';
+import type { Delivery } from '../message.js';
 import type { Context, WorkOptions } from '../queue.js';
 import type { Worker } from '../worker.js';
+import type { Health } from './health.js';
 
 /** @internal */
 export interface DeclaredHandler {
@@ -15,4 +17,28 @@ export interface DeclaredHandler {
 }
 
 /** @internal */
-export const command: { queues?: Set<JobQueue>; handlers?: DeclaredHandler[]; isExiting?: boolean } = {};
+export interface WorkerStatus {
+  readonly queue: string;
+  readonly leaseMs: number;
+  /** Whether the broker has responded to a receive. */
+  readonly isReceiving: boolean;
+  readonly running: readonly Delivery<unknown>[];
+  /** Whether no further handler can start. */
+  readonly isFull: boolean;
+  /** When the worker last held a message. */
+  readonly busyAt: number;
+  /** The start of the latest long poll that ran its full time without a message. */
+  readonly emptyAt: number;
+}
+
+/** @internal */
+export const command: {
+  queues?: Set<JobQueue>;
+  handlers?: DeclaredHandler[];
+  workers?: Set<{ status(): WorkerStatus }>;
+  health?: Health | undefined;
+  /** The length of a long poll. */
+  pollMs?: number;
+  cancelTimeoutMs?: number | undefined;
+  isExiting?: boolean;
+} = {};

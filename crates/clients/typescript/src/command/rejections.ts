@@ -4,10 +4,27 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 
 import { textOf } from '../errors.js';
 import type { Executor } from '../job/worker.js';
-import { log } from './log.js';
+import { detailsOf } from '../worker/details.js';
+import { log, placeOf } from './log.js';
 
 const owners = new AsyncLocalStorage<(error: Error) => void>();
-const HAS_MODE = /--unhandled[-_]rejections\b/.test([...process.execArgv, process.env.NODE_OPTIONS].join(' '));
+const NODE_FLAGS = [...process.execArgv, process.env.NODE_OPTIONS].join(' ').replaceAll('_', '-');
+const HAS_MODE = /--unhandled-rejections\b/.test(NODE_FLAGS);
+/**
+ * Whether a rejection has the context in which its promise was made. With context frames, it has that of the code that
+ * rejected it, such as the socket of a shared client, which some other job may have opened.
+ */
+const KNOWS_OWNER =
+  parseInt(process.versions.node) < 24
+    ? !NODE_FLAGS.includes('--experimental-async-context-frame')
+    : NODE_FLAGS.includes('--no-async-context-frame');
+
+/** The owner of every rejection once a job has run, if the runtime cannot name the real one. */
+let unknownOwner: ((error: Error) => void) | undefined;
+
+function logUnowned(error: Error): void {
+  log('WARNING', 'unhandled-rejection', { error: textOf(error), at: placeOf(detailsOf(error).stack) });
+}
 
 /** Whether the application has chosen what an unhandled rejection does. */
 function hasOwnPolicy(): boolean {
@@ -16,7 +33,7 @@ function hasOwnPolicy(): boolean {
 
 export function watchRejections(): void {
   process.on('uncaughtExceptionMonitor', (error, origin) => {
-    const owner = owners.getStore();
+    const owner = owners.getStore() ?? unknownOwner;
     if (owner && origin === 'unhandledRejection' && !hasOwnPolicy())
       process.once('uncaughtException', () => owner(error));
   });
@@ -37,7 +54,8 @@ function turnEnd(): (() => void)[] {
 
 export function owningRejections(execute: Executor): Executor {
   return (job, delivery, timeoutMs) => {
-    if (hasOwnPolicy()) return execute(job, delivery, timeoutMs);
+    if (!KNOWS_OWNER) unknownOwner = logUnowned;
+    if (!KNOWS_OWNER || hasOwnPolicy()) return execute(job, delivery, timeoutMs);
     return new Promise((resolve, reject) => {
       let isRunning = true;
       const owner = (error: Error): void => {

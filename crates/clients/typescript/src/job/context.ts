@@ -81,14 +81,14 @@ export class RunningJob implements JobContext {
   readonly #transport: Transport;
   readonly #delivery: Delivery<string>;
   readonly #save: (progress: string) => void;
-  readonly #onLine: (() => void) | undefined;
+  readonly #log: ((text: unknown) => void) | undefined;
 
   constructor(
     transport: Transport,
     declared: Declared,
     delivery: Delivery<string>,
     save: (progress: string) => void,
-    onLine?: () => void,
+    log?: (text: unknown) => void,
   ) {
     this.id = delivery.job?.id ?? delivery.id;
     this.name = delivery.attributes.job;
@@ -105,7 +105,7 @@ export class RunningJob implements JobContext {
     this.#transport = transport;
     this.#delivery = delivery;
     this.#save = save;
-    this.#onLine = onLine;
+    this.#log = log;
   }
 
   get signal(): AbortSignal {
@@ -120,8 +120,8 @@ export class RunningJob implements JobContext {
   }
 
   log(text: unknown): void {
-    addLine(this.#delivery, text);
-    this.#onLine?.();
+    if (this.#log) this.#log(text);
+    else addLine(this.#delivery, text);
   }
 
   async results<R>(step: string): Promise<R[]> {

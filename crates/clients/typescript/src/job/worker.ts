@@ -1,5 +1,6 @@
 /** A worker that runs the declared jobs of a queue. */
 
+import { command } from '../command/registry.js';
 import { DeadLetter, LanewayError, Postpone, Sleep, checkInteger, checkOptions, invalid, textOf } from '../errors.js';
 import type { MessageQueueInfo } from '../info.js';
 import type { Delivery, Message } from '../message.js';
@@ -115,6 +116,7 @@ export function findJob(queue: JobQueue, { attributes }: Message): Declared {
 export function inThisProcess({ context }: JobQueue, options: WorkOptions = {}): Executor {
   return (job, delivery, timeoutMs) => {
     const running = new RunningJob(context.transport, job, delivery, (progress) => (delivery.progress = progress));
+    if (timeoutMs !== undefined) command.health?.noteCall(delivery, timeoutMs);
     const result = job.execute(delivery, running);
     const waits = (job.onTimeout ?? options.onTimeout) === 'wait';
     return timeoutMs === undefined
