@@ -3,6 +3,7 @@
 import type { AsyncResource } from 'node:async_hooks';
 
 import type { DeliveryLogLine, ReceivedJob } from './wire.js';
+import type { Declaration } from './worker/fate.js';
 
 /** One delivery of a message. `T` is the type that you expect of its payload, and is not checked. */
 export interface Message<T = unknown> {
@@ -84,8 +85,8 @@ export class Delivery<R> implements Message {
   hasStarted = false;
   /** Whether a call with this message alone has passed its timeout. */
   hasTimedOut = false;
-  /** The job allows one attempt. */
-  startsOnce = false;
+  /** @internal */
+  declared: Declaration | undefined;
   /** No other worker can get this job, so it runs on until the broker says that its lease has ended. */
   outlastsOutage = false;
   /**

@@ -13,9 +13,10 @@ import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
 import { Batcher, type BatcherHost, type Batching } from './worker/batcher.js';
 import { type Timeout, awaitCommit, withTimeout } from './worker/calls.js';
+import { RELEASE } from './worker/fate.js';
 import { reidentify } from './worker/identity.js';
 import { Leases, TICK_MS } from './worker/leases.js';
-import { type Observer, Outcomes, RELEASE } from './worker/outcomes.js';
+import { type Observer, Outcomes } from './worker/outcomes.js';
 import { Planner, type ReceiveRequest, type Request } from './worker/planner.js';
 import { JOB_WAIT_MS_MAX, Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
@@ -290,7 +291,7 @@ export class QueueWorker<R> implements Worker {
   #abandon(batch: Batch<R>, now: number): void {
     const { current } = batch;
     if (current && !batch.ending) {
-      const ending = this.#outcomes.endingOf(batch, current, current.signal.reason) ?? RELEASE;
+      const ending = this.#outcomes.endingOf(batch, current, { thrown: current.signal.reason }) ?? RELEASE;
       this.#outcomes.observe(batch, current, ending, now - batch.startedAt);
       this.#conclude(batch, ending);
     }
@@ -417,7 +418,7 @@ export class QueueWorker<R> implements Worker {
         for (const delivery of deliveries) if (delivery.commit) await awaitCommit(delivery);
       },
       conclude: (batch, failed) =>
-        this.#conclude(batch, failed && this.#outcomes.endingOf(batch, batch.current as Delivery<R>, failed.thrown)),
+        this.#conclude(batch, failed && this.#outcomes.endingOf(batch, batch.current as Delivery<R>, failed)),
       leave: (batch) => this.#leave(batch),
       warn: (text) => this.#warn(text),
       wake: () => this.#schedule(),
@@ -520,9 +521,9 @@ export class QueueWorker<R> implements Worker {
     try {
       await this.#call([delivery], () => callTraced(handler, delivery));
       if (delivery.commit) await awaitCommit(delivery);
-      return undefined;
+      return batch.cancelled && this.#outcomes.endingOf(batch, delivery, undefined);
     } catch (thrown) {
-      return this.#outcomes.endingOf(batch, delivery, thrown);
+      return this.#outcomes.endingOf(batch, delivery, { thrown });
     } finally {
       this.#handled++;
       this.#prefetch.noteHandled(performance.now() - startedAt);

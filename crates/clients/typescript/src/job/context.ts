@@ -6,6 +6,7 @@ import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
 import { sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
+import { attemptLimitOf } from '../worker/fate.js';
 import { addLine } from '../worker/job-log.js';
 import { type JobCall, checkCall } from './call.js';
 import { WorkflowHandle } from './handles.js';
@@ -163,13 +164,9 @@ export class RunningJob implements JobContext {
   }
 }
 
-/**
- * The limit that was sent with the job wins. An older sender or broker sets none.
- * The declared limit grows by the attempts of workers that did not know the job.
- * @internal
- */
+/** @internal */
 export function maxAttemptsOf({ retries }: Declared, { job }: Delivery<string>): number | undefined {
-  return job?.maxAttempts ?? (retries.maxAttempts && retries.maxAttempts + (job?.unstarted ?? 0));
+  return attemptLimitOf(retries.maxAttempts, job);
 }
 
 /** @internal */

@@ -1,7 +1,7 @@
 /** A worker that runs the declared jobs of a queue. */
 
 import { command } from '../command/registry.js';
-import { DeadLetter, LanewayError, Postpone, Sleep, checkInteger, checkOptions, invalid, textOf } from '../errors.js';
+import { DeadLetter, LanewayError, checkInteger, checkOptions, invalid } from '../errors.js';
 import type { MessageQueueInfo } from '../info.js';
 import type { Delivery, Message } from '../message.js';
 import { WORK_OPTIONS, type WorkOptions, createWorker } from '../queue.js';
@@ -9,12 +9,11 @@ import { remember } from '../remember.js';
 import { delayMsAfter } from '../retries.js';
 import type { AdjustableWorker } from '../worker.js';
 import { withTimeout } from '../worker/calls.js';
-import { insteadOf } from '../worker/details.js';
 import { MessageSource } from '../worker/message-source.js';
 import { type Observer, workerBackoffMs } from '../worker/outcomes.js';
 import type { Receive, Received } from '../worker/source.js';
 import { SuspectGate } from '../worker/suspects.js';
-import { RunningJob, maxAttemptsOf } from './context.js';
+import { RunningJob } from './context.js';
 import { deletionRisk, hasDefaultRetry } from './defaults.js';
 import { type Declared, type JobQueue, isForbidden, isMissingQueue } from './queue.js';
 import { putSchedules, reportStaleSchedules } from './schedules.js';
@@ -25,8 +24,6 @@ const LIMITS_MAX = 32;
 const LIMITS_BYTES_MAX = 2_048;
 /** A job with fewer attempts is never prefetched. */
 const PREFETCH_ATTEMPTS_MIN = 5;
-/** Keeps a job whose start is always refused, as by a proxy, from coming again in a tight loop. */
-const UNCONFIRMED_DELAY_MS = 1_000;
 
 /** A crash ends the jobs of all queues. */
 const processGate = new SuspectGate();
@@ -59,22 +56,21 @@ export function createJobWorker(
   const handle = async (message: Message): Promise<void> => {
     const delivery = message as Delivery<string>;
     const job = findJob(queue, delivery);
+    delivery.declared = { maxAttempts: job.retries.maxAttempts, canDeadLetter: queue.canDeadLetter };
     try {
       checkAttempts(queue, job, delivery);
       // With a group, a unique key or a limit on messages in flight, the next job could start beside this one.
       const isIndependent = delivery.lane === undefined && !delivery.job?.unique && !queue.limitsInFlight;
-      delivery.startsOnce = (delivery.job?.maxAttempts ?? job.retries.maxAttempts) === 1;
-      delivery.outlastsOutage = delivery.startsOnce && queue.canDeadLetter && isIndependent;
+      const startsOnce = (delivery.job?.maxAttempts ?? job.retries.maxAttempts) === 1;
+      delivery.outlastsOutage = startsOnce && queue.canDeadLetter && isIndependent;
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
-      // A handler that returns because its signal has aborted has not done its work.
-      delivery.throwIfCancelled();
       if (delivery.job) delivery.result = result;
     } catch (error) {
       const { backoff } = job.retries;
       if (backoff) delivery.retryDelayMs = delayMsAfter(delivery.attempt, backoff);
       else if (others.retryDelayMs !== undefined && queue.hasDefaultRetry)
         delivery.retryDelayMs = workerBackoffMs(others.retryDelayMs, delivery.attempt);
-      throw failureOf(queue, job, delivery, error);
+      throw error;
     }
   };
   const source = (leaseSeconds: number, concurrency: number): JobSource =>
@@ -90,20 +86,6 @@ function checkAttempts(queue: JobQueue, { retries }: Declared, { attempt, job }:
   const { maxAttempts = Infinity } = retries;
   if (queue.canDeadLetter && !job?.maxAttempts && attempt - (job?.unstarted ?? 0) > maxAttempts)
     throw new DeadLetter(`no attempts left: the job allows ${maxAttempts}`);
-}
-
-/** Applies the job's declaration to a failed attempt, and returns the error that settles it. */
-function failureOf(queue: JobQueue, job: Declared, delivery: Delivery<string>, error: unknown): unknown {
-  if (error instanceof Postpone || error instanceof Sleep) return error;
-  // The handler has not run, so the job keeps its attempt.
-  if (delivery.isStarting && delivery.signal.aborted) return new Postpone(UNCONFIRMED_DELAY_MS);
-  const { maxAttempts = Infinity } = job.retries;
-  // The broker would deliver a dead letter again at once.
-  if (!queue.canDeadLetter) return error instanceof DeadLetter ? insteadOf(error, new Error(textOf(error))) : error;
-  // A send's own limit is left to the broker.
-  const isDeclared = (delivery.job?.maxAttempts ?? maxAttempts) === maxAttempts;
-  const isSpent = isDeclared && delivery.attempt >= (maxAttemptsOf(job, delivery) ?? Infinity);
-  return isSpent ? insteadOf(error, new DeadLetter(textOf(error))) : error;
 }
 
 /** An unknown name only fails the attempt, so that a newer worker can take the job. */

@@ -19,6 +19,7 @@ import type {
   VisibilityChange,
 } from '../wire.js';
 import { sendWithDetails } from './details.js';
+import { isLastFailure } from './fate.js';
 import { identify } from './identity.js';
 import { countLines, hasNewLines, logOf, sendWithLogs } from './job-log.js';
 import { LostReceives } from './lost-receives.js';
@@ -351,14 +352,10 @@ export class MessageSource implements Source<string> {
     for (const { batch, to, ending } of settlements) {
       const delivery = batch.deliveries[to];
       if (!ending || !delivery?.onDeadLetter) continue;
-      const queueLimit = await this.#attemptLimit();
-      const limit = delivery.job?.maxAttempts ?? queueLimit;
-      const isDead = ending.action === 'deadLetter' && queueLimit !== Infinity;
-      const isLast = delivery.attempt >= (limit ?? Infinity);
-      if (isLast && (await this.#gotAttemptBack(delivery, ending))) continue;
-      if (isDead || isLast) delivery.onDeadLetter?.(true);
+      const isLast = isLastFailure({ number: delivery.attempt, job: delivery.job }, ending, await this.#attemptLimit());
+      if (isLast && !(await this.#gotAttemptBack(delivery, ending))) delivery.onDeadLetter?.(true);
       // Reporting each failure of a job is better than missing its last.
-      else if (limit === undefined && delivery.attributes.job !== undefined) delivery.onDeadLetter?.(false);
+      else if (isLast === undefined && delivery.attributes.job !== undefined) delivery.onDeadLetter?.(false);
     }
   }
 

@@ -2,16 +2,15 @@
 
 import { inspect } from 'node:util';
 
-import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
+import { textOf } from '../errors.js';
 import type { Delivery } from '../message.js';
 import type { WorkerSettings } from '../worker.js';
+import type { Failed } from './batcher.js';
 import { detailsOf, originalOf } from './details.js';
+import { ERROR_CHARS_MAX, fateOf } from './fate.js';
 import type { Batch, Ending } from './source.js';
 
 const RETRY_DELAY_MS_MAX = 60_000;
-const ERROR_CHARS_MAX = 1_024;
-const NO_SLEEP = 'cannot sleep: only a job of a standard queue can';
-export const RELEASE: Ending = { action: 'release' };
 
 /**
  * Hears how each call of the handler ended, instead of the worker's warnings about that. A handler that returned has
@@ -57,30 +56,27 @@ export class Outcomes<R> {
     this.#settings.observe?.(delivery, outcome, ms);
   }
 
-  endingOf(batch: Batch<R>, delivery: Delivery<R>, thrown: unknown): Ending | undefined {
+  /** Returns nothing if the message is completed. */
+  endingOf(batch: Batch<R>, delivery: Delivery<R>, ended: Failed): Ending | undefined {
     const mayHaveRun = delivery.hasStarted || !(delivery.confirmStart ?? delivery.isStarting);
-    // An attempt that has timed out has failed, even if a stop ends the wait for its handler.
-    const isCancelled = batch.cancelled && !(batch.cancelled === 'shutdown' && delivery.hasTimedOut);
-    // A release would let the job start again.
-    const isInterrupted = isCancelled && delivery.startsOnce && mayHaveRun && !batch.isLost;
-    if (isInterrupted && !(thrown instanceof Postpone || thrown instanceof Sleep))
-      thrown = new DeadLetter(batch.cancelled === 'shutdown' ? 'interrupted by shutdown' : 'the worker lost its lease');
-    const error = thrown instanceof Sleep ? NO_SLEEP : textOf(thrown).slice(0, ERROR_CHARS_MAX);
-    if (delivery.transaction !== 'committed') {
-      if (thrown instanceof Sleep && delivery.job && !batch.isLost) return { action: 'sleep', delayMs: thrown.delayMs };
-      if (isCancelled && !(isInterrupted && thrown instanceof DeadLetter)) return RELEASE;
-      if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
-      if (this.#settings.log.takesErrors)
-        delivery.onDeadLetter = (isCertain) =>
-          delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, thrown, isCertain));
-      if (thrown instanceof RetryAfter)
-        return { action: 'fail', error, details: detailsOf(thrown.cause), delayMs: thrown.delayMs };
-      if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
-    }
-    if (!this.#settings.observe) this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
-    return delivery.transaction === 'committed'
-      ? undefined
-      : { action: 'fail', error, details: detailsOf(thrown), delayMs: this.#retryDelayMs(delivery) };
+    const attempt = {
+      number: delivery.attempt,
+      job: delivery.job,
+      declared: delivery.declared,
+      backoffMs: this.#retryDelayMs(delivery),
+      interrupted: batch.cancelled,
+      isLost: batch.isLost,
+      hasTimedOut: delivery.hasTimedOut,
+      start: delivery.isStarting && delivery.signal.aborted ? 'refused' : mayHaveRun ? 'started' : 'pending',
+      isCommitted: delivery.transaction === 'committed',
+    } as const;
+    const { ending, failed, warns } = fateOf(attempt, ended);
+    if (ending && failed && this.#settings.log.takesErrors)
+      delivery.onDeadLetter = (isCertain) =>
+        delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, failed.thrown, isCertain));
+    if (warns && !this.#settings.observe)
+      this.#warn(`the handler failed on message ${delivery.id}: ${inspect(failed?.thrown)}`);
+    return ending;
   }
 
   #logLastFailure(delivery: Delivery<R>, thrown: unknown, isCertain: boolean): void {
@@ -96,9 +92,8 @@ export class Outcomes<R> {
     );
   }
 
-  /** Returns nothing if the broker applies a backoff, of the job or of the queue. */
-  #retryDelayMs({ attempt, job, retryDelayMs }: Delivery<R>): number | undefined {
-    if (job?.hasBackoff) return undefined;
+  /** Returns nothing if the broker applies the queue's backoff. */
+  #retryDelayMs({ attempt, retryDelayMs }: Delivery<R>): number | undefined {
     if (retryDelayMs !== undefined) return retryDelayMs;
     const first = this.#settings.retryDelayMs;
     return this.needsBackoff && first > 0 ? workerBackoffMs(first, attempt) : undefined;
