@@ -42,7 +42,9 @@ for (const each of cases.filter(({ typescript }) => typescript !== null)) {
     const attempt = attemptOf(given);
     const { ending, failed, warns } = fateOf(attempt, THROWN[given.ended] && { thrown: THROWN[given.ended] });
     const queueLimit = given.queueLimit === 0 ? Infinity : (given.queueLimit ?? undefined);
-    const isReported = ending && failed && (isLastFailure(attempt, ending, queueLimit) ?? given.kind === 'job');
+    // The worker asks the broker whether an unknown job has got its attempt back.
+    const isGivenBack = given.ended === 'unknownJob' && given.attempt < 10;
+    const isReported = ending && failed && !isGivenBack && (isLastFailure(attempt, ending, queueLimit) ?? given.kind === 'job');
     const { verb, delayMs = null, level = null, error = '' } = { ...given.expect, ...given.typescript };
     assert.deepEqual(
       [VERBS[ending?.action] ?? 'ack', ending?.delayMs ?? null, isReported ? 'error' : warns ? 'warning' : null],

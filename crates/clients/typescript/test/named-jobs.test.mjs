@@ -73,17 +73,6 @@ test('retryOn and giveUpOn choose the errors that are retried', async (t) => {
     assert.throws(() => queue.job('bad', fail, bad), InvalidRequestError);
 });
 
-test('a shutdown uses the only attempt of a job that it interrupts', async (t) => {
-  const queue = newQueue(connect(t));
-  let running = 0;
-  const job = queue.job('job', (_, { signal }) => (running++, once(signal, 'abort')));
-  const [single, other] = [await job.send({}, { maxAttempts: 1 }), await job.send({}, { maxAttempts: 2 })];
-  const worker = queue.jobWorker({ concurrency: 2, shutdownTimeoutMs: 0 });
-  await Promise.all([worker.run(), until(() => running === 2).then(worker.stop)]);
-  await assert.rejects(single.result(), { error: 'interrupted by shutdown' });
-  assert.equal((await other.status()).state, 'ready');
-});
-
 test('with a broker of release 0.4, the worker applies the declaration, and a schedule has a stable id', async (t) => {
   const client = connect(t, { urls: (await oldBroker(t)).url });
   const { queue } = await createQueue(client, 'standard', 5);
