@@ -208,7 +208,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     if (!group) throw invalid('a worker of a lane queue needs a group');
     if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
     const retriesAtOnce = (): boolean => this.#retriesAtOnce && options.retryDelayMs === undefined;
-    const settings = { group, start, retriesAtOnce, showsHeaders: () => this.context.middleware.length > 0 };
+    const settings = { group, start, retriesAtOnce };
     return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, settings);
   }
 

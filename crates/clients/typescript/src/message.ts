@@ -17,7 +17,7 @@ export interface Message<T = unknown> {
   readonly body: string;
   /** 1 for a first delivery. On a lane it counts the deliveries of the batch that the message came in. */
   readonly attempt: number;
-  /** A message of a lane queue has at most `traceparent`, and its headers if the client has middleware. */
+  /** In a lane queue, these are the message's headers and its `traceparent`. */
   readonly attributes: Readonly<Record<string, string>>;
   /** Aborts when the lease is lost or the handler's or the shutdown timeout passes. The handler should then stop, because the message comes again. */
   readonly signal: AbortSignal;

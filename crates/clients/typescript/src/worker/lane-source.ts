@@ -41,8 +41,6 @@ interface LaneSettings {
   readonly group: string;
   readonly start: 'oldest' | 'new';
   readonly retriesAtOnce: () => boolean;
-  /** Whether a message's headers are among its attributes. */
-  readonly showsHeaders: () => boolean;
 }
 
 export class LaneSource implements Source<LaneReceipt> {
@@ -55,21 +53,19 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly identity: Record<string, string>;
   readonly #lost = new LostReceives();
   readonly #retriesAtOnce: () => boolean;
-  readonly #showsHeaders: () => boolean;
 
   constructor(
     transport: Transport,
     queue: string,
     leaseSeconds: number,
     concurrency: number,
-    { group, start, retriesAtOnce, showsHeaders }: LaneSettings,
+    { group, start, retriesAtOnce }: LaneSettings,
   ) {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
     this.identity = identify(concurrency, { queue, group });
     this.#retriesAtOnce = retriesAtOnce;
-    this.#showsHeaders = showsHeaders;
     this.#query = {
       consumerGroup: group,
       subscriptionMode: start === 'new' ? 'new' : 'all',
@@ -159,7 +155,7 @@ export class LaneSource implements Source<LaneReceipt> {
 
   #delivery(message: PoppedMessage, body: () => string): Delivery<LaneReceipt> {
     const { id, data, transactionId, partitionId, leaseId, consumerGroup, traceparent } = message;
-    const attributes: Record<string, string> = this.#showsHeaders() ? { ...message.headers } : {};
+    const attributes: Record<string, string> = { ...message.headers };
     if (traceparent) attributes.traceparent = traceparent;
     return new Delivery(
       { id, queue: this.queue, lane: message.partition, data, body, attempt: message.deliveryAttempt, attributes },
