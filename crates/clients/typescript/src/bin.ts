@@ -218,6 +218,8 @@ let onDisconnect = (): void => exit(0);
 async function main(): Promise<void> {
   const settings = parseFlags();
   if (!settings) return void process.stdout.write(USAGE);
+  // Like `console`, it goes on when the reader of its lines has gone.
+  process.stderr.on('error', () => undefined);
   if (isReloaded) process.once('disconnect', () => onDisconnect());
   if (isReloaded && !process.connected) return onDisconnect();
   const supervises = settings.reloads && !isReloaded;

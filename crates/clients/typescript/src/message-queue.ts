@@ -28,7 +28,7 @@ import { testMode } from './testing/switches.js';
 import { withTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
 import type { QueueRequest, SendMessage, SendResult } from './wire.js';
-import type { AdjustableWorker } from './worker.js';
+import { type AdjustableWorker, returnPrefetched } from './worker.js';
 import { MessageSource } from './worker/message-source.js';
 import { WANT_HINTS } from './worker/source.js';
 
@@ -203,6 +203,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     checkOptions('purgeWaiting', options, ['includeDelayed']);
     const query = { onlyWaiting: true, includeDelayed: options.includeDelayed };
     const request = { parameter: this.name, query, body: '{}', headers: { 'idempotency-key': randomUUID() } };
+    await returnPrefetched(this.name);
     return (await this.transport.call('POST /v1/queues/{id}/purge', request)).purged;
   }
 

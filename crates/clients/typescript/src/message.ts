@@ -89,6 +89,8 @@ export class Delivery<R> implements Message {
   declared: Declaration | undefined;
   /** No other worker can get this job, so it runs on until the broker says that its lease has ended. */
   outlastsOutage = false;
+  /** Whether a worker that stops releases the job with a delay if its handler runs on, instead of leaving its lease. */
+  defersAtStop = false;
   /**
    * The timer of the handler's timeout.
    * @internal

@@ -15,7 +15,7 @@ import type { SendBuffer } from './send-buffer.js';
 import { batchHandlers } from './testing/switches.js';
 import type { Transport } from './transport.js';
 import type { FoundMessage, Letter } from './wire.js';
-import { type AdjustableWorker, QueueWorker, type Worker, type WorkerSettings } from './worker.js';
+import { type AdjustableWorker, QueueWorker, type Worker, type WorkerSettings, returnPrefetched } from './worker.js';
 import type { Batching } from './worker/batcher.js';
 import { checkOnTimeout } from './worker/calls.js';
 import type { Source } from './worker/source.js';
@@ -244,6 +244,7 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
 
   async #setPaused(paused: boolean): Promise<void> {
     const route = this.#kind === 'lane' ? 'PATCH /api/v1/resources/queues/{queue}/controls' : 'PATCH /v1/queues/{id}';
+    if (paused) await returnPrefetched(this.name);
     await this.transport.call(route, { parameter: this.name, body: { paused } });
   }
 

@@ -1,7 +1,7 @@
 /** Runs a handler for the messages of one queue. */
 
 import { AsyncResource } from 'node:async_hooks';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
 import { type WorkerStatus, command } from './command/registry.js';
 import { AuthError, LanewayError, UnavailableError, textOf } from './errors.js';
@@ -43,6 +43,20 @@ const ABANDON_FLUSH_MS = 1_000;
 /** How long a stop retries the report of its lost receives. It covers a failover, and delays a stop in an outage. */
 const REPORT_MS = 3_000;
 const WARN_INTERVAL_MS = 10_000;
+/** A pause or a purge waits this long at most for prefetched jobs to go back. */
+const RETURN_MS_MAX = 2_000;
+const RETURN_POLL_MS = 2;
+
+/** The workers that run in this process. */
+const active = new Set<QueueWorker<unknown>>();
+
+/**
+ * Comes before a pause or a purge of the queue, which would miss the jobs that a worker here has prefetched.
+ * @internal
+ */
+export async function returnPrefetched(queue: string): Promise<void> {
+  await Promise.all([command.askParent?.(queue), ...Array.from(active, (worker) => worker.returnPrefetched(queue))]);
+}
 
 /** Consumes one queue. It does not handle signals. */
 export interface Worker {
@@ -148,6 +162,7 @@ export class QueueWorker<R> implements Worker {
   async run(): Promise<void> {
     this.#scope = new AsyncResource('LanewayWorker');
     command.workers?.add(this);
+    active.add(this);
     this.#stalls.open(performance.now());
     const timer = setInterval(() => this.#tick(), TICK_MS);
     await new Promise<void>((resolve) => {
@@ -155,6 +170,7 @@ export class QueueWorker<R> implements Worker {
       this.#schedule();
     });
     this.#finish = undefined;
+    active.delete(this);
     clearInterval(timer);
     clearTimeout(this.#stallTimer);
     this.#settler.close();
@@ -178,6 +194,23 @@ export class QueueWorker<R> implements Worker {
     this.#schedule();
   }
 
+  /**
+   * Only a single handler can expect that no job starts after its own. It prefetches nothing more until that ends.
+   * @internal
+   */
+  async returnPrefetched(queue: string): Promise<void> {
+    if (queue !== this.#source.queue || this.#concurrency > 1 || !this.#prefetch.adapts) return;
+    const [handled, until] = [this.#handled, performance.now() + RETURN_MS_MAX];
+    while (this.#running.size > 0 && this.#handled === handled && performance.now() < until) {
+      this.#prefetch.reset();
+      for (const batch of this.#ready) if (!this.#settings.gate?.holds(batch)) this.#giveBack(batch);
+      this.#schedule();
+      const isReceiving = [...this.#open.keys()].some(({ kind }) => kind === 'receive' || kind === 'ackAndReceive');
+      if (!isReceiving && ![...this.#leases.batches()].some(({ ending }) => ending?.action === 'release')) return;
+      await sleep(RETURN_POLL_MS);
+    }
+  }
+
   /** @internal */
   status(): WorkerStatus {
     const isBusy = this.#leases.size + this.#running.size > 0 || this.#source.hasLostReceives;
@@ -187,6 +220,7 @@ export class QueueWorker<R> implements Worker {
       isReceiving: this.#isReceiving,
       running: [...this.#running].flatMap(({ current }) => current ?? []),
       isFull: this.#busy >= this.#concurrency,
+      awaitsHandlers: this.#awaitsHandlers(performance.now()),
       busyAt: isBusy ? performance.now() : this.#settledAt,
       emptyAt: this.#emptyAt,
     };
@@ -278,13 +312,28 @@ export class QueueWorker<R> implements Worker {
     }
     if (command.isExiting && this.#running.size > 0) {
       this.#flushUntil = now + ABANDON_FLUSH_MS;
-      const cancelTimeoutMs = command.cancelTimeoutMs ?? (shutdownTimeoutMs === undefined ? ABANDON_MS : FLUSH_MS);
-      if (now >= this.#cancelledAt + cancelTimeoutMs) for (const batch of this.#running) this.#abandon(batch, now);
+      // An abandoned handler runs on until the process ends, which another queue's longer timeout may delay.
+      if (!this.#awaitsHandlers(now) && ![...(command.workers ?? [])].some((worker) => worker.status().awaitsHandlers))
+        for (const batch of this.#running) this.#abandon(batch, now);
+    } else if (now >= this.#cancelledAt + FLUSH_MS) {
+      for (const batch of this.#running) {
+        if (!batch.current?.defersAtStop || batch.current.hasTimedOut) continue;
+        // The process may live on, so the job is ready no sooner than its lease would have ended.
+        this.#conclude(batch, { action: 'release', deferMs: this.#source.leaseMs });
+        this.#leave(batch);
+        this.#flushUntil = now + ABANDON_FLUSH_MS;
+      }
     }
     if (now >= this.#cancelledAt + FLUSH_MS && now >= this.#flushUntil) {
       this.#warn('stopped with unsettled messages, which come again when their leases end');
       this.#finish?.();
     }
+  }
+
+  /** Whether the worker command still gives a running handler time to end. */
+  #awaitsHandlers(now: number): boolean {
+    const defaultMs = this.#settings.shutdownTimeoutMs === undefined ? ABANDON_MS : FLUSH_MS;
+    return this.#running.size > 0 && now < this.#cancelledAt + (command.cancelTimeoutMs ?? defaultMs);
   }
 
   /** Settles a batch as if its cancelled handler had ended, which the end of the process will bring about. */

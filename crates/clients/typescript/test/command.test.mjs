@@ -104,7 +104,10 @@ test('it logs each outcome of a backlog', async (t) => {
 });
 
 test('an unhandled rejection fails only its job, and another uncaught error ends the process', async (t) => {
+  const { NODE_OPTIONS = '' } = process.env;
+  if (parseInt(process.versions.node) >= 24) process.env.NODE_OPTIONS = '--no-async-context-frame';
   const worker = start(t, 'jobs.mjs');
+  process.env.NODE_OPTIONS = NODE_OPTIONS;
   const { send, file } = worker;
   const neighbour = await send('wait', { file });
   await pidOf(neighbour);
@@ -310,6 +313,10 @@ test('mistakes end it with a message and the code 2', async (t) => {
     [['jobs.mjs', '--processes', '0'], /--processes must be a number from 1/],
     [['jobs.mjs', '--max-jobs-per-process', '1'], /need --processes/],
     [['jobs.mjs', '--on-timeout', 'kill'], /--on-timeout must be 'retry' or 'wait'/],
+    [['jobs.mjs', '--health-port', '65536'], /--health-port must be a number from 1 to 65535/],
+    [['jobs.mjs', '--health-host', '127.0.0.1'], /--health-host needs --health-port/],
+    [['jobs.mjs', '--until-empty', '--reload'], /not both/],
+    [['jobs.mjs', '--log-to', 'file'], /--log-to must be 'stderr' or 'logger'/],
     [['jobs.mjs', '--threads'], /Unknown option '--threads'/],
   ]) {
     const worker = start(t, ...args);

@@ -44,7 +44,8 @@ for (const each of cases.filter(({ typescript }) => typescript !== null)) {
     const queueLimit = given.queueLimit === 0 ? Infinity : (given.queueLimit ?? undefined);
     // The worker asks the broker whether an unknown job has got its attempt back.
     const isGivenBack = given.ended === 'unknownJob' && given.attempt < 10;
-    const isReported = ending && failed && !isGivenBack && (isLastFailure(attempt, ending, queueLimit) ?? given.kind === 'job');
+    const isReported =
+      ending && failed && !isGivenBack && (isLastFailure(attempt, ending, queueLimit) ?? given.kind === 'job');
     const { verb, delayMs = null, level = null, error = '' } = { ...given.expect, ...given.typescript };
     assert.deepEqual(
       [VERBS[ending?.action] ?? 'ack', ending?.delayMs ?? null, isReported ? 'error' : warns ? 'warning' : null],

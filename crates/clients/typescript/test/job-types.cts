@@ -112,3 +112,15 @@ export function logs(queue: MessageQueue): void {
   queue.job('inferred', (args: { url: string }, job) => job.log(args.url));
   queue.job<{ url: string }>('explicit', ({ url }, job) => job.log(url));
 }
+
+/** A program may have given its own meaning to `group`. */
+interface OwnJob extends Job {
+  readonly group: number;
+}
+
+export function groups(queue: MessageQueue, own: OwnJob): JobDefinition<void, string | undefined> {
+  const next = queue.job('next', (_: void, job) => job.group);
+  queue.job('first', (_: void, { group }) => next.send(undefined, { group }).then(() => own.group));
+  void next.run(undefined, own);
+  return next;
+}

@@ -97,6 +97,22 @@ for (const does of ['awaitAndBlock', 'blockAndAwait']) {
   });
 }
 
+test('eight jobs that block after an await run at most 16 times, wherever a tick divides their stall', async () => {
+  for (const cuts of [[], [1], [2], [4], [6], [7], [3, 6], [2, 4, 6]]) {
+    const trips = (at) => 1 + cuts.filter((cut) => cut <= at).length;
+    const jobs = many(8).map((_, at) => ({ does: 'ioAndBlock', ms: 5_000, trips: trips(at) }));
+    const { runs } = await simulate({ jobs });
+    assert(runs.length <= 16, `${runs.length} runs with ticks after ${cuts}`);
+  }
+});
+
+test("the application's repeated stalls beside long jobs leave the concurrency alone", async () => {
+  const stall = (world) => world.process.post(() => world.block(12_000));
+  const events = [1_000, 14_000, 27_000].map((at) => [at, stall]);
+  const { log } = await simulate({ jobs: many(8, { does: 'wait', ms: 60_000 }), events, isEmbedded: true });
+  assert.doesNotMatch(log.join(), /fewer handlers/);
+});
+
 test("the application's own stalls leave the concurrency alone", async () => {
   const stall = (world) => world.process.post(() => world.block(12_000));
   const events = [1_000, 20_000, 40_000].map((at) => [at, stall]);
@@ -173,7 +189,7 @@ test('a suspect that is postponed, or waits for a long job, lets last attempts r
 
 test('a cluster that refuses a delay gets a plain release', async () => {
   const jobs = [
-    { does: 'wait', ms: 2_500, expiries: 3 },
+    { does: 'wait', ms: 2_500, expiries: 4 },
     { does: 'return', maxAttempts: 1, readyAt: 1_000 },
   ];
   const world = await simulate({ jobs, fault: ({ json }) => json.receipts?.[0].delay && 400 });
@@ -195,6 +211,36 @@ test('a cancelled handler has 10 s to end after a chosen shutdown timeout, and 4
     const plan = { jobs: [{ does: 'wait', ms }], events: [[1_000, EVENTS.stop]], options: { shutdownTimeoutMs } };
     assert((await simulate(plan)).runs[0].endedAt);
   }
+});
+
+test('--cancel-timeout replaces that time, and the outcome of a handler that uses it up is still sent', async () => {
+  for (const [cancelTimeoutMs, ms, ends] of [
+    [8_000, 33_000, true],
+    [60_000, 85_900, true],
+    [1_000, 28_000, false],
+  ]) {
+    const world = await simulate({ jobs: [{ does: 'wait', ms }], events: [[1_000, EVENTS.stop]], cancelTimeoutMs });
+    assert.deepEqual([verbs(world)[0], Boolean(world.runs[0].endedAt)], ['release', ends]);
+  }
+});
+
+for (const [how, deploy] of Object.entries({ stops: EVENTS.stop, ends: kill })) {
+  test(`twelve long jobs resume within 15 s after each of three deploys that ${how} an embedded worker`, async () => {
+    const events = [10_000, 110_000, 210_000].map((at) => [at, deploy]);
+    const jobs = [...many(12, { does: 'wait', ms: 150_000 }), { does: 'return', maxAttempts: 1, readyAt: 280_000 }];
+    const { runs } = await simulate({ jobs, events, isEmbedded: true, options: { concurrency: 16 } });
+    const starts = runs.filter(({ lease, at }) => lease.job.does === 'wait' && at > 210_000).map(({ at }) => at);
+    assert.equal(starts.length, 12);
+    assert(Math.max(...starts) - Math.min(...starts) < 15_000, starts.join());
+    assert(runs.find(({ lease }) => lease.job.does === 'return').at < 295_000);
+  });
+}
+
+test('an embedded worker that stops makes no suspect, and its job is ready no sooner than a lease later', async () => {
+  const jobs = [{ does: 'hang', expiries: 1 }];
+  const world = await simulate({ jobs, events: [[1_000, EVENTS.stop]], isEmbedded: true });
+  assert.deepEqual(verbs(world), ['release', 'ack']);
+  assert(world.runs[1].at >= 1_000 + 25_000 + 10_000 + 30_000);
 });
 
 test('a stop fails an attempt whose handler it waits for after a timeout', async () => {

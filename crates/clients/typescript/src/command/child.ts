@@ -14,6 +14,7 @@ import { lineOf } from '../worker/job-log.js';
 import { captureConsole, runningLog } from './capture.js';
 import { flushSends, loadModules } from './modules.js';
 import { type Assignment, type Instruction, REPORTS_FD, type Report, encodeThrown } from './protocol.js';
+import { command } from './registry.js';
 
 /** Keeps a tight loop from filling the channel. */
 const PROGRESS_INTERVAL_MS = 50;
@@ -48,6 +49,13 @@ let onConfirmed: (() => void) | undefined;
 function confirmStart(): Promise<void> {
   report({ laneway: 'confirm' });
   return new Promise((resolve) => (onConfirmed = resolve));
+}
+
+const onReleased: (() => void)[] = [];
+
+function askParent(queue: string): Promise<void> {
+  report({ laneway: 'release', queue });
+  return new Promise((resolve) => onReleased.push(resolve));
 }
 
 async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolean): Promise<void> {
@@ -104,7 +112,9 @@ async function main([parent, captures, ...modules]: string[]): Promise<void> {
   });
   if (captures === 'true') captureConsole();
   const { queues } = await loadModules(modules);
+  command.askParent = askParent;
   process.on('message', (instruction: Instruction) => {
+    if (instruction === 'released') return onReleased.shift()?.();
     if (instruction === 'confirmed') return onConfirmed?.();
     if (instruction === 'cancel')
       return latest?.cancel(new LanewayError('the worker is stopping', { code: 'shutdown' }));

@@ -9,6 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { LanewayError, Postpone } from '../errors.js';
 import type { Executor } from '../job/worker.js';
 import type { Delivery } from '../message.js';
+import { returnPrefetched } from '../worker.js';
 import { withTimeout } from '../worker/calls.js';
 import { type ErrorDetails, withDetails } from '../worker/details.js';
 import { addLine } from '../worker/job-log.js';
@@ -179,7 +180,7 @@ class Child {
 
   /** Aborts the signal of its job, and leaves it `ms` to end. */
   cancel(ms: number): void {
-    if (this.#process.connected) this.#process.send('cancel' satisfies Instruction);
+    this.#instruct('cancel');
     setTimeout(() => this.kill(), ms).unref();
   }
 
@@ -199,6 +200,10 @@ class Child {
     if (this.#process.connected) this.#process.disconnect();
     await this.ended;
     clearTimeout(timer);
+  }
+
+  #instruct(instruction: Instruction): void {
+    if (this.#process.connected) this.#process.send(instruction);
   }
 
   #confirmStart(): void {
@@ -230,6 +235,7 @@ class Child {
     if (report.laneway === 'ready') this.#waiter?.resolve(undefined);
     else if (report.laneway === 'started') this.hasStarted = true;
     else if (report.laneway === 'confirm') this.#confirmStart();
+    else if (report.laneway === 'release') void returnPrefetched(report.queue).then(() => this.#instruct('released'));
     else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
     else if (report.laneway === 'log' && this.#delivery) addLine(this.#delivery, report.text);
     else if (report.laneway === 'memory') this.memoryBytes = report.bytes;

@@ -9,8 +9,11 @@ export type Assignment = Pick<
   'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog'
 >;
 
-/** `confirmed` is the response to a child's `confirm`: it may call the job's handler. `cancel` aborts the job's signal. */
-export type Instruction = Assignment | 'confirmed' | 'cancel';
+/**
+ * `confirmed` is the response to a child's `confirm`: it may call the job's handler. `released` is the response to
+ * `release`, which asks for the queue's prefetched jobs to go back. `cancel` aborts the job's signal.
+ */
+export type Instruction = Assignment | 'confirmed' | 'cancel' | 'released';
 
 /** A child writes its reports to this pipe as lines of JSON. Unlike `process.send`, that leaves none in a process that dies. */
 export const REPORTS_FD = 4;
@@ -26,6 +29,7 @@ export type Report =
   | { readonly laneway: 'ready' | 'started' | 'confirm' }
   | { readonly laneway: 'progress'; readonly progress: string }
   | { readonly laneway: 'log'; readonly text: string }
+  | { readonly laneway: 'release'; readonly queue: string }
   | { readonly laneway: 'memory'; readonly bytes: number }
   | { readonly laneway: 'returned'; readonly result: string | undefined }
   | { readonly laneway: 'uncaught'; readonly text: string; readonly details: ErrorDetails }

@@ -25,6 +25,8 @@ export interface WorkerStatus {
   readonly running: readonly Delivery<unknown>[];
   /** Whether no further handler can start. */
   readonly isFull: boolean;
+  /** Whether a stop would still wait for one of its handlers. */
+  readonly awaitsHandlers: boolean;
   /** When the worker last held a message. */
   readonly busyAt: number;
   /** The start of the latest long poll that ran its full time without a message. */
@@ -40,5 +42,7 @@ export const command: {
   /** The length of a long poll. */
   pollMs?: number;
   cancelTimeoutMs?: number | undefined;
+  /** In a child process: has the parent give back the jobs that it has prefetched from this queue. */
+  askParent?: (queue: string) => Promise<void>;
   isExiting?: boolean;
 } = {};

@@ -63,6 +63,8 @@ export function createJobWorker(
       const isIndependent = delivery.lane === undefined && !delivery.job?.unique && !queue.limitsInFlight;
       const startsOnce = (delivery.job?.maxAttempts ?? job.retries.maxAttempts) === 1;
       delivery.outlastsOutage = startsOnce && queue.canDeadLetter && isIndependent;
+      // Another expiry would make it a suspect. A release would free its place in a limit, or let it start twice.
+      delivery.defersAtStop = Boolean(delivery.job?.expiries) && !startsOnce && !queue.limitsInFlight;
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
       if (delivery.job) delivery.result = result;
     } catch (error) {

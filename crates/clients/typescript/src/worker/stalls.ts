@@ -31,6 +31,11 @@ export class Stalls {
   #waiting = 0;
   /** Only after a stall, to tell the handlers' stalls from the application's. */
   #loopTime: LoopTime | undefined;
+  #timedSince = Infinity;
+  /** Whether a handler that `loopTime` does not measure has run since the last tick. */
+  #hasUntimed = false;
+  /** The stalls of such handlers that have followed each other directly. A tick can fall between two that block. */
+  #untimedMs = 0;
   /** A tick that is this late shows a stall. It also bounds the time for catching up. */
   readonly #stallMs: number;
   /** A renewal is due after a third of the lease, so handlers can block for another third without harm. */
@@ -71,6 +76,7 @@ export class Stalls {
   noteStart(scope: AsyncResource, handlers: number): void {
     this.#loopTime?.watch(scope);
     this.#isActive = true;
+    this.#hasUntimed ||= !this.#loopTime;
     this.#window.handlers = Math.max(this.#window.handlers, handlers);
   }
 
@@ -83,17 +89,23 @@ export class Stalls {
     if (isStall) this.#catchUpUntil = now + this.#stallMs;
     if (this.#isActive) window.ms += ms;
     const handlersMs = this.#loopTime?.take() ?? 0;
+    this.#untimedMs = isStall && this.#hasUntimed ? this.#untimedMs + ms : 0;
     if (this.#isActive && isStall) {
+      window.blockedMs += handlersMs;
       // If the first stall can already end leases, waiting for proof would cost the jobs another attempt.
-      window.blockedMs += !this.#loopTime && ms > 2 * this.#budgetMs ? ms : handlersMs;
+      if (this.#untimedMs > 2 * this.#budgetMs) window.blockedMs = Math.max(window.blockedMs, this.#untimedMs);
       window.hasStall = true;
-      this.#loopTime ??= new LoopTime();
+      if (!this.#loopTime) [this.#loopTime, this.#timedSince] = [new LoopTime(), now];
     }
     this.#isActive = handlers > 0;
     if (!this.#isActive) this.#loopTime?.stop();
     if (window.ms >= this.#budgetMs) this.#endWindow(handlers);
     this.#waiting = 0;
-    for (const batch of running) if (++batch.ticks * TICK_MS > this.#budgetMs) this.#waiting++;
+    this.#hasUntimed = false;
+    for (const batch of running) {
+      if (++batch.ticks * TICK_MS > this.#budgetMs) this.#waiting++;
+      this.#hasUntimed ||= Math.max(batch.startedAt, batch.receivedAt) < this.#timedSince;
+    }
     return ms;
   }
 
@@ -106,5 +118,6 @@ export class Stalls {
     if (hasStall) return;
     this.#loopTime?.stop();
     this.#loopTime = undefined;
+    this.#timedSince = Infinity;
   }
 }

@@ -6,8 +6,8 @@
 
 import type { Batch } from './source.js';
 
-/** How long a job is isolated, by its expiries. It grows, so that a slow crash is isolated too. */
-const ISOLATION_MS = [0, 0, 1_000, 10_000];
+/** How long a job is isolated, by its expiries. A few deploys cause those too, so only more get the time for a slow crash. */
+const ISOLATION_MS = [0, 0, 1_000, 1_000];
 const ISOLATION_MS_MAX = 60_000;
 /** The gate opens this much earlier, so that the jobs that it has deferred do not just miss it. */
 const EARLY_MS = 100;

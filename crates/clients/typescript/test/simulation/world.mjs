@@ -52,6 +52,12 @@ const SCRIPTED_HANDLERS = {
     while (world.broker.jobs[child].state !== 'succeeded') await world.process.sleep(1_000).then(() => world.block(ms));
   },
   blockAndAwait: (world, job) => HANDLERS.awaitAndBlock(world, job).then(() => world.process.sleep(10)),
+  /** It blocks in the response to the last of some round trips, so the worker's timer can come between two jobs. */
+  async ioAndBlock(world, { ms, trips }) {
+    await world.process.sleep(10);
+    for (let trip = 0; trip < trips; trip++) await new Promise((resolve) => world.process.post(resolve));
+    world.block(ms, true);
+  },
   slowCrash: (world, { ms }) => world.process.sleep(ms).then(() => world.crash()),
 };
 
@@ -135,7 +141,7 @@ export class World {
 
   /** A suspect is kept from last attempts only for a time, which begins with its lease. */
   crash({ expiries = 0, lease } = {}) {
-    const isIsolated = this.clock.now - lease?.at < ([0, 0, 900, 9_900][expiries] ?? 59_900);
+    const isIsolated = this.clock.now - lease?.at < ([0, 0, 900, 900][expiries] ?? 59_900);
     this.excuse(isIsolated ? 'suspect' : 'crash');
     this.process.isAlive = false;
     return never();
@@ -143,7 +149,8 @@ export class World {
 
   stop() {
     this.#stoppedAt ??= this.clock.now;
-    this.process.load('./command/registry.js').command.isExiting = !this.#plan.isEmbedded;
+    const { isEmbedded, cancelTimeoutMs } = this.#plan;
+    Object.assign(this.process.load('./command/registry.js').command, { isExiting: !isEmbedded, cancelTimeoutMs });
     for (const worker of this.workers) worker.stop();
   }
 
