@@ -127,6 +127,8 @@ impl Exchange<'_> {
         if parts.extensions.get::<OverMemory>().is_some() && !frees_memory(action) {
             return Err(OverMemory::refusal().into());
         }
+        let has_catalog = gateway.node.require_catalog().await;
+        has_catalog.map_err(laneway_node::messages::Error::from)?;
         let _paced = pace(gateway, &caller, action, &params).await?;
         let call = Call {
             gateway: gateway.for_caller(caller.clone()),

@@ -32,6 +32,7 @@ pub(crate) mod slots;
 pub(crate) mod wire;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,6 +61,8 @@ pub(crate) struct Router {
     pub(crate) known_layout: tokio::sync::watch::Sender<layout::KnownLayout>,
     pub(crate) quorum_lost_after: Duration,
     pub(crate) memory: crate::memory::MemoryAccount,
+    /// The catalog's leader has told this process the feature level.
+    pub(crate) has_asked_level: AtomicBool,
 }
 
 impl Router {

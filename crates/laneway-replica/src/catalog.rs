@@ -23,6 +23,7 @@ use crate::caller::WhoseOutcome;
 use crate::driver::{Common, Handle, Link, Msg};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::fence::FenceState;
+use crate::level::ClusterLevel;
 use crate::options::NodeLimits;
 use crate::position::At;
 
@@ -30,7 +31,6 @@ pub(crate) use actor::RunningCatalog;
 pub use growth::{GROWTH_TABLE, stored_growth};
 #[doc(hidden)]
 pub use progress::Progress;
-pub(crate) use progress::is_at_level;
 
 /// The catalog as the rest of the node sees it.
 #[derive(Debug)]
@@ -46,6 +46,7 @@ pub struct CatalogHandle {
     pub applied_index: AtomicU64,
     pub checkpoint_index: AtomicU64,
     pub(crate) fence: Arc<FenceState>,
+    pub(crate) level: Arc<ClusterLevel>,
     link: Link,
     registry_log: registry_log::RegistryLog,
 }
@@ -63,6 +64,7 @@ impl CatalogHandle {
             applied_index: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             fence: Arc::default(),
+            level: Arc::default(),
             link: Link::new(limits),
             registry_log: registry_log::RegistryLog::default(),
         })

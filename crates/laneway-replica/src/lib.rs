@@ -24,6 +24,7 @@ mod hold;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;
+mod level;
 mod load;
 mod maintenance;
 #[doc(hidden)]

@@ -17,7 +17,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_raft::FeatureLevel;
 use laneway_storage::FileError;
 use laneway_storage::payload::PayloadError;
 use laneway_storage::vfs::Vfs;
@@ -28,7 +27,6 @@ use tokio::time::Instant;
 
 use self::scrub::Scrubs;
 
-use crate::catalog::{CatalogHandle, is_at_level};
 use crate::driver::{Handle, Msg};
 use crate::options::StorageOptions;
 use crate::partition::table::PartitionTable;
@@ -130,7 +128,6 @@ pub(crate) struct Work {
     pub data_dir: std::path::PathBuf,
     pub storage: Arc<StorageOptions>,
     pub catalog: AnyReplica,
-    pub(crate) catalog_handle: Arc<CatalogHandle>,
     pub(crate) table: Arc<PartitionTable>,
     /// Bytes of checkpoint files, for status.
     pub checkpoint_bytes: Arc<AtomicU64>,
@@ -309,14 +306,7 @@ impl Maintainer {
             self.work
                 .disk
                 .look(&*self.work.vfs, &self.work.data_dir, &self.work.wal);
-            let is_at = |level| is_at_level(&self.work.catalog_handle.machine(), level);
-            let is_at_6 = is_at(FeatureLevel::RELEASE_0_6);
-            let is_at_7 = is_at(FeatureLevel::RELEASE_0_7);
-            let is_at_8 = is_at(FeatureLevel::RELEASE_0_8);
             for partition in &partitions {
-                partition.is_at_level_6.fetch_or(is_at_6, Ordering::Relaxed);
-                partition.is_at_level_7.fetch_or(is_at_7, Ordering::Relaxed);
-                partition.is_at_level_8.fetch_or(is_at_8, Ordering::Relaxed);
                 partition
                     .is_disk_low
                     .store(self.work.disk.is_low(), Ordering::Relaxed);

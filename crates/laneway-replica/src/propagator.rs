@@ -23,7 +23,7 @@ use laneway_raft::{FeatureLevel, read_blocking};
 
 #[doc(hidden)]
 pub use self::starts::starts_at;
-use crate::catalog::{CatalogHandle, is_at_level};
+use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::internal::report_request_error;
 use crate::partition::table::PartitionTable;
@@ -104,7 +104,7 @@ async fn propagate_batch(
                 }
                 let register = register(partition, queue, group).await?;
                 starts += register.starts.count();
-                if register.starts.count() > 0 && is_at_level(&catalog.machine(), FeatureLevel::RELEASE_0_7) {
+                if register.starts.count() > 0 && catalog.level.allows(FeatureLevel::RELEASE_0_7) {
                     Command::RegisterGroupV2(register)
                 } else {
                     Command::RegisterGroup(register.unpacked())

@@ -20,6 +20,7 @@ use laneway_storage::wal::{RecoveredPartition, Wal};
 use crate::clock::ClusterClock;
 use crate::fence::FenceState;
 use crate::hold::Hold;
+use crate::level::ClusterLevel;
 use crate::memory::MemoryAccount;
 use crate::metrics::NodeCounters;
 use crate::open_error::OpenError;
@@ -56,6 +57,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) snapshots: Arc<SnapshotHub>,
     pub(crate) forks: Arc<Forks>,
     pub(crate) fence: Arc<FenceState>,
+    pub(crate) level: Arc<ClusterLevel>,
     pub(crate) hold: Arc<Hold>,
     /// The Raft ids with which a node without peers initializes a new group.
     pub(crate) voters: Vec<u64>,

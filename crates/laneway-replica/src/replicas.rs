@@ -24,6 +24,7 @@ use crate::catalog::CatalogHandle;
 use crate::clock::ClusterClock;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::hold::Hold;
+use crate::level::ClusterLevel;
 use crate::maintenance::{Disk, Maintenance};
 use crate::metrics::NodeCounters;
 use crate::options::{NodeLimits, NodeSettings};
@@ -95,6 +96,12 @@ impl Replicas {
                 }
             }
         })
+    }
+
+    /// The cluster's feature level, as far as this node knows.
+    #[doc(hidden)]
+    pub fn level(&self) -> &ClusterLevel {
+        &self.context.level
     }
 
     #[doc(hidden)]

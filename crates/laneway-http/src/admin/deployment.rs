@@ -27,7 +27,7 @@ pub(crate) async fn features(gateway: Gateway, _: Request) -> Result<Response, A
         },
     });
     let response = FeaturesResponse {
-        level: gateway.node.feature_level().0,
+        level: gateway.node.presumed_feature_level().0,
         nodes: nodes.collect(),
     };
     Ok(json::response(StatusCode::OK, &response))
@@ -47,17 +47,20 @@ pub(crate) async fn security(gateway: Gateway, _: Request) -> Result<Response, A
 }
 
 pub(super) fn series(page: &mut Page, gateway: &Gateway) {
-    let (level, max) = (gateway.node.feature_level(), gateway.node.feature_level_max());
+    if let Some(level) = gateway.node.known_feature_level() {
+        page.add_all(
+            &[],
+            &[("feature_level", level.0.into(), "The cluster's feature level.")],
+        );
+    }
+    let max = gateway.node.feature_level_max().0.into();
     page.add_all(
         &[],
-        &[
-            ("feature_level", level.0.into(), "The cluster's feature level."),
-            (
-                "feature_level_max",
-                max.0.into(),
-                "The highest feature level of this node.",
-            ),
-        ],
+        &[(
+            "feature_level_max",
+            max,
+            "The highest feature level of this node.",
+        )],
     );
     let Some(certificates) = &gateway.config.certificates else {
         return;

@@ -20,7 +20,7 @@ pub(crate) async fn health(gateway: Gateway, _: Request) -> Result<Response, Api
         (StatusCode::SERVICE_UNAVAILABLE, "settling")
     };
     let mut body = Health::from(answer(word));
-    body.feature_level = Some(gateway.node.feature_level().0.into());
+    body.feature_level = Some(gateway.node.presumed_feature_level().0.into());
     Ok(json::response(status, &body))
 }
 

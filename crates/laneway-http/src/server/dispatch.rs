@@ -107,6 +107,12 @@ async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Resp
     if failover::fails_fast(gateway, route, request.headers()) {
         return Box::pin(failover::reject_without_quorum(request)).await;
     }
+    // A node with an empty catalog would deny that queues exist, and act as at level 1.
+    if !essential::passes_fence(route)
+        && let Err(error) = gateway.node.require_catalog().await
+    {
+        return reject(error.into(), request).await;
+    }
     let caller = guard::admit(gateway, route, request.uri(), request.headers()).await;
     let gateway = &match caller.and_then(|caller| Ok((caller, essential::admit(route, &request)?))) {
         Ok((caller, is_essential)) => {

@@ -8,6 +8,7 @@ mod groups;
 mod inspect;
 mod jobs;
 mod kinds;
+mod level;
 mod lookup;
 mod one_per_group;
 mod order;

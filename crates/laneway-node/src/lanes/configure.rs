@@ -61,7 +61,11 @@ impl Lanes {
 /// Records that the queue's `maxWaitTimeSeconds` has just been set. Below level 3 it stays inert.
 async fn renew_max_wait(registry: &Registry, queue: &QueueRow) -> Result<(), RequestError> {
     let router = &registry.router;
-    if router.feature_level() < FeatureLevel::RELEASE_0_3 {
+    // What follows reads this node's replica of the catalog, which may lag behind the known level.
+    if router
+        .stored_level()
+        .is_none_or(|(level, _)| level < FeatureLevel::RELEASE_0_3)
+    {
         // An error means that a member of a new cluster is missing, and so the level is below 3.
         if router.has_level(FeatureLevel::RELEASE_0_3).await != Ok(true) {
             return Ok(());

@@ -13,7 +13,7 @@ use super::DeadLetterInfo;
 use super::leader::Leader;
 use super::payloads::MOVE_BYTES_MAX;
 use crate::api::RequestError;
-use crate::routing::features::feature_level;
+use crate::routing::features::known_level;
 
 const MOVE_MESSAGES_MAX: usize = 512;
 
@@ -57,7 +57,7 @@ impl Leader<'_> {
         let positions: Vec<_> = due.iter().map(|(position, ..)| *position).collect();
         let stored = self.read_dying(queue, positions, MOVE_BYTES_MAX).await?;
         let (mut messages, mut blob, mut spans) = (Vec::new(), Vec::new(), Vec::new());
-        let level = feature_level(self.replicas);
+        let level = known_level(self.replicas)?;
         for ((from, age, mut info), stored) in due.into_iter().zip(stored) {
             // Failures can be much larger than their messages.
             let Some(mut stored) = stored.filter(|_| blob.len() as u64 <= MOVE_BYTES_MAX) else {

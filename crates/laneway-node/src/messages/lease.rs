@@ -1,14 +1,12 @@
 //! The leader's side of a receive.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, Grant};
 use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::ready::Consumer;
 use serde::{Deserialize, Serialize};
@@ -19,7 +17,7 @@ use super::payloads::Stored;
 use super::{Error, ReceivedMessage, SettleAction};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
-use crate::routing::features::{allow_histories, feature_level};
+use crate::routing::features::known_level;
 
 /// Leases messages in one partition and reads them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -113,15 +111,8 @@ impl Lease {
         if leader.is_new(self.queue) {
             return Ok((0, Ok(None)));
         }
-        allow_histories(replicas, leader.partition);
-        for (is_reached, level) in [
-            (&leader.partition.is_at_level_6, FeatureLevel::RELEASE_0_6),
-            (&leader.partition.is_at_level_7, FeatureLevel::RELEASE_0_7),
-        ] {
-            if !is_reached.load(Ordering::Relaxed) && feature_level(replicas) >= level {
-                is_reached.store(true, Ordering::Relaxed);
-            }
-        }
+        // The level decides what a delivery says about its job.
+        known_level(replicas)?;
         if let Some(key) = self.replay_key.filter(|_| self.renews)
             && !Box::pin(self.renew(&leader, key)).await?
         {

@@ -51,7 +51,7 @@ impl Messages {
         let is_set = |flag| new.settings.flag(flag) == Some(true);
         if new.queue_type == QueueType::Standard
             && (is_set(Flag::Keys) || is_set(Flag::FairGroups))
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_8
+            && self.router.has_level(FeatureLevel::RELEASE_0_8).await?
         {
             new.settings.set_flag(Flag::SharedTenantSlots, true);
         }

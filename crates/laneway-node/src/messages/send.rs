@@ -96,6 +96,7 @@ impl Messages {
     /// Checks that the feature level allows the batch. Below level 3 a delay works as it did in 0.2, and this
     /// returns the indexes of those that are too long for that.
     async fn fit_to_level(&self, batch: &mut [Outgoing]) -> Result<Vec<usize>, Error> {
+        self.router.require_catalog().await?;
         let mut too_long = Vec::new();
         if !self.has_controls() {
             for (index, outgoing) in batch.iter_mut().enumerate() {
@@ -125,6 +126,10 @@ impl Messages {
         for (index, outgoing) in batch.iter().enumerate() {
             self.check_controls(&queue, outgoing)
                 .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;
+        }
+        if has_keep(batch) {
+            // The level decides what a job's record holds.
+            self.router.learn_level().await?;
         }
         self.compare_clocks(batch, |it| it.controls.due).await;
         let enables_priorities =

@@ -21,6 +21,7 @@ use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
 use crate::api::RequestError;
 use crate::background::Next;
+use crate::routing::features::known_level;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -106,6 +107,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     if work.queues == 0 && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }
+    known_level(&owner.replicas)?;
     // One queue's failure must not hold up the others. The next pass retries it.
     let mut error = None;
     for &(queue, limit) in &work.throttled {

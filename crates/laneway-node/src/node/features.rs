@@ -6,12 +6,30 @@ use laneway_raft::FeatureLevel;
 
 use super::Node;
 use crate::api::{FeatureSupport, RequestError};
-use crate::routing::features::{RaiseLevel, inherited};
+use crate::routing::features::{RaiseLevel, inherited, known_level};
 
 impl Node {
-    /// The cluster's feature level, as far as this node has applied the catalog.
+    /// The cluster's feature level, as far as this node knows. It is level 1 until the node knows one.
     pub fn feature_level(&self) -> FeatureLevel {
         self.inner.router.feature_level()
+    }
+
+    /// `None` until this node knows the level, as with an empty catalog.
+    #[doc(hidden)]
+    pub fn known_feature_level(&self) -> Option<FeatureLevel> {
+        known_level(&self.inner.replicas).ok()
+    }
+
+    /// The level to tell clients. If this node knows none, it is the most likely one.
+    #[doc(hidden)]
+    pub fn presumed_feature_level(&self) -> FeatureLevel {
+        self.inner.router.presumed_level()
+    }
+
+    /// Fails as `Unavailable` if this node has not read the catalog yet, and cannot do so now.
+    #[doc(hidden)]
+    pub async fn require_catalog(&self) -> Result<(), RequestError> {
+        self.inner.router.require_catalog().await
     }
 
     /// The highest level that this node offers.

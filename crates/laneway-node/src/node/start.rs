@@ -382,6 +382,7 @@ fn new_router(
         known_layout: tokio::sync::watch::Sender::default(),
         quorum_lost_after,
         memory: replicas.memory().clone(),
+        has_asked_level: false.into(),
     })
 }
 

@@ -3,6 +3,13 @@
 //! The catalog leader raises it in three steps: ask every member what it supports, have every member pin the
 //! new level in its data directory, then commit the level. So no member can receive a newer command and still
 //! be rolled back.
+//!
+//! | The caller | Asks with |
+//! | --- | --- |
+//! | cannot work below a level | [`Router::require_level`] |
+//! | would store or return less below it, at a gateway | [`Router::has_level`], [`Router::learn_level`] |
+//! | would store or return less below it, at a partition's leader | [`known_level`] |
+//! | loses nothing by an older form | [`feature_level`] |
 
 pub(crate) mod inherited;
 
@@ -13,12 +20,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use laneway_core::catalog::{CatalogCommand, CatalogMachine, CatalogReply};
+use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
-use laneway_core::registry::{Table, Write, tables};
+use laneway_core::registry::{Write, tables};
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
 use laneway_replica::Replicas;
-use laneway_replica::partition::PartitionHandle;
+use laneway_replica::internal::{LEVEL_KEY, stored_level};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -27,41 +34,42 @@ use super::{AtLeader, Router, Verb};
 use crate::api::{ErrorClass, ErrorCode, FeatureSupport, RequestError};
 use crate::background::{report_error, report_request_error};
 
-/// The level is a registry entry, which binaries of every level can read.
-const TABLE: Table = tables::FEATURE_LEVEL;
-const KEY: u128 = 0;
-
 const PIN_TIMEOUT: Duration = Duration::from_secs(3);
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(500);
 
-/// The level in this node's replica of the catalog.
+/// The highest level whose forms this node may use now. The cluster's level can be higher.
 pub(crate) fn feature_level(replicas: &Replicas) -> FeatureLevel {
-    stored_level(replicas).map_or(FeatureLevel::BASE, |(level, _)| level)
+    replicas.level().get().unwrap_or(FeatureLevel::BASE)
 }
 
-/// Lets the partition record failures from its next delivery on, if the level allows it.
-pub(crate) fn allow_histories(replicas: &Replicas, partition: &PartitionHandle) {
-    let allowed = &partition.may_keep_histories;
-    if !allowed.load(Ordering::Relaxed) && feature_level(replicas) >= FeatureLevel::RELEASE_0_4 {
-        allowed.store(true, Ordering::Relaxed);
+/// Like [`feature_level`], but fails with `no_leader` until this node has read the catalog. A gateway then
+/// retries, and a background task skips its round.
+pub(crate) fn known_level(replicas: &Replicas) -> Result<FeatureLevel, RequestError> {
+    match replicas.level().get() {
+        Some(level) => Ok(level),
+        // No level can be set while a member is missing, and such a cluster still serves.
+        None if replicas.catalog.progress().has_caught_up => Ok(FeatureLevel::BASE),
+        None => Err(RequestError::of(
+            ErrorClass::Unavailable,
+            ErrorCode::NoLeader,
+            "nothing was done: this node does not know the cluster's feature level yet; retry after a moment",
+        )),
     }
 }
 
-fn stored_level(replicas: &Replicas) -> Option<(FeatureLevel, u64)> {
-    level_in(&replicas.catalog.machine())
-}
-
-fn level_in(catalog: &CatalogMachine) -> Option<(FeatureLevel, u64)> {
-    let entry = catalog.registry_entry(TABLE, KEY)?;
-    let level = u16::from_le_bytes(entry.value[..].try_into().ok()?);
-    Some((FeatureLevel(level), entry.revision))
-}
-
 impl Router {
-    /// The level in this node's replica of the catalog.
+    /// See [`feature_level`].
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         feature_level(&self.replicas)
+    }
+
+    /// Makes a node that has not read the catalog yet catch up with its leader, or fails as `Unavailable`.
+    pub(crate) async fn require_catalog(&self) -> Result<(), RequestError> {
+        match known_level(&self.replicas) {
+            Ok(_) => Ok(()),
+            Err(_) => self.catalog_up_to_date().await,
+        }
     }
 
     /// In a debug build, panics if this node sends or receives a verb that the cluster cannot allow yet.
@@ -91,30 +99,76 @@ impl Router {
         )))
     }
 
-    /// For a request that also works below `needed`, and so must not depend on the catalog's leader. It fails
-    /// only while the cluster has no level yet.
+    /// For a request that also works below `needed`. Errors: as [`Self::learn_level`].
     pub(crate) async fn has_level(&self, needed: FeatureLevel) -> Result<bool, RequestError> {
-        match self.stored_level() {
-            Some((level, _)) if level >= needed => Ok(true),
-            Some(_) => {
-                // The replica here may lag behind a finalize that has returned.
-                let asked =
-                    self.at_group_with(self, Instant::now(), PartitionId::CATALOG, RaiseLevel::IfUnset);
-                Ok(asked.await.is_ok_and(|level| level >= needed))
-            }
-            None => Ok(self.raise_level(RaiseLevel::IfUnset).await? >= needed),
+        if self.feature_level() >= needed {
+            return Ok(true);
         }
+        Ok(needed <= self.replicas.settings.feature_level_max && self.learn_level().await? >= needed)
+    }
+
+    /// The cluster's level, with every finalize that has returned. Usually it makes no call.
+    ///
+    /// It needs the catalog's leader only if this node knows no level, or has pinned a higher one than it
+    /// knows: a finalize is then under way, or was committed where this node could not see it.
+    pub(crate) async fn learn_level(&self) -> Result<FeatureLevel, RequestError> {
+        let is_current = |known: &FeatureLevel| !self.has_pinned(FeatureLevel(known.0.saturating_add(1)));
+        let Some(known) = self.replicas.level().get().filter(is_current) else {
+            return Box::pin(self.raise_level(RaiseLevel::IfUnset)).await;
+        };
+        // A node that joined after a finalize has pinned nothing, and may still be copying the catalog.
+        if known < self.replicas.settings.feature_level_max && !self.has_asked_level.load(Ordering::Acquire) {
+            drop(Box::pin(self.raise_level_by(Instant::now(), RaiseLevel::IfUnset)).await);
+        }
+        Ok(self.feature_level())
+    }
+
+    fn has_pinned(&self, level: FeatureLevel) -> bool {
+        self.peers
+            .as_ref()
+            .is_some_and(|peers| peers.requires_level(level))
+    }
+
+    /// The level to tell clients.
+    ///
+    /// Released libraries take a missing level for an old broker, and then leave out a job's limits. So a
+    /// node that knows none reports the one that it has pinned, or else its highest. If that is too high, a
+    /// request is rejected instead of being stored with less.
+    pub(crate) fn presumed_level(&self) -> FeatureLevel {
+        if let Some(level) = self.replicas.level().get() {
+            return level;
+        }
+        // Queues without a level are data of version 0.1, or of a cluster that lacks a member.
+        let catalog = self.replicas.catalog.machine();
+        if catalog.queues().next().is_some() || catalog.messages().queues().next().is_some() {
+            return self.feature_level();
+        }
+        let max = self.replicas.settings.feature_level_max;
+        let mut levels = (FeatureLevel::SCALE_OUT.0..=max.0).rev().map(FeatureLevel);
+        levels.find(|level| self.has_pinned(*level)).unwrap_or(max)
     }
 
     /// Returns the cluster's level afterwards.
     pub(crate) async fn raise_level(&self, request: RaiseLevel) -> Result<FeatureLevel, RequestError> {
-        self.at_group_with(self, self.leader_deadline(), PartitionId::CATALOG, request)
-            .await
+        self.raise_level_by(self.leader_deadline(), request).await
     }
 
-    /// The level and its entry's revision.
+    async fn raise_level_by(
+        &self,
+        leader_by: Instant,
+        request: RaiseLevel,
+    ) -> Result<FeatureLevel, RequestError> {
+        let level = self
+            .at_group_with(self, leader_by, PartitionId::CATALOG, request)
+            .await?;
+        self.replicas.level().raise(level);
+        self.has_asked_level.store(true, Ordering::Release);
+        Ok(level)
+    }
+
+    /// The level in this node's replica of the catalog, and its entry's revision.
     pub(crate) fn stored_level(&self) -> Option<(FeatureLevel, u64)> {
-        stored_level(&self.replicas)
+        stored_level(&self.replicas.catalog.machine())
     }
 
     /// Has every member pin `level`. Pinning the base level changes nothing, and so only asks.
@@ -195,8 +249,8 @@ impl Router {
         let mut pinned = FeatureLevel::BASE;
         loop {
             let mut pause = POLL;
-            match self.stored_level() {
-                Some((level, _)) if level > pinned => match self.pin(level).await {
+            match self.replicas.level().get() {
+                Some(level) if level > pinned => match self.pin(level).await {
                     Ok(support) => pinned = support.min,
                     Err(error) => report_error(error),
                 },
@@ -204,9 +258,16 @@ impl Router {
                 None if self.replicas.leads(PartitionId::CATALOG) => {
                     if let Err(error) = self.raise_level(RaiseLevel::IfUnset).await {
                         report_request_error(error.class, error);
+                        drop(self.require_catalog().await);
                     }
                 }
-                None => pause = BOOTSTRAP_POLL,
+                None => {
+                    // The leader may have no level either, and background work waits to learn that.
+                    if self.knows_leader(PartitionId::CATALOG) {
+                        drop(self.require_catalog().await);
+                    }
+                    pause = BOOTSTRAP_POLL;
+                }
             }
             tokio::time::sleep(pause).await;
         }
@@ -218,7 +279,7 @@ impl Router {
 async fn record_inherited(replicas: &Replicas) -> Result<(), RequestError> {
     let writes = {
         let catalog = replicas.catalog.machine();
-        match level_in(&catalog) {
+        match stored_level(&catalog) {
             Some((level, _)) if level >= FeatureLevel::RELEASE_0_3 => return Ok(()),
             stored => inherited::entries(&catalog, stored.is_some()),
         }
@@ -281,8 +342,8 @@ impl AtLeader<Router> for RaiseLevel {
                 record_inherited(&router.replicas).await?;
             }
             let write = Write {
-                table: TABLE,
-                key: KEY,
+                table: tables::FEATURE_LEVEL,
+                key: LEVEL_KEY,
                 value: Some(Bytes::copy_from_slice(&common.0.to_le_bytes())),
                 if_revision: Some(stored.map_or(0, |(_, revision)| revision)),
                 ttl_seconds: None,

@@ -1,8 +1,8 @@
 //! Reads that leave out the Raft groups that are down, and name them.
 //!
 //! The caller opts in with [`with_partial_reads`]. Inside it, [`Router::ask_all`] skips partitions without a
-//! quorum, and without the catalog's leader this node's replica is read as it is. Everywhere else such reads
-//! fail.
+//! quorum, and without the catalog's leader this node's replica is read as it is, unless it is still empty.
+//! Everywhere else such reads fail.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,6 +14,7 @@ use laneway_raft::node_number;
 use tokio::time::Instant;
 
 use super::fanout::batched;
+use super::features::known_level;
 use super::{Route, RouteError, Router};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 
@@ -62,7 +63,8 @@ impl Router {
         group: PartitionId,
         read: impl Future<Output = Result<T, RequestError>>,
     ) -> Result<Option<T>, RequestError> {
-        if !is_allowed() {
+        // An empty replica of the catalog would deny that any queue exists.
+        if !is_allowed() || group == PartitionId::CATALOG && known_level(&self.replicas).is_err() {
             return read.await.map(Some);
         }
         let result = tokio::select! {

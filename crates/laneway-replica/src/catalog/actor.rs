@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogLimits, CatalogMachine, CatalogReply};
 use laneway_core::ids::PartitionId;
+use laneway_core::registry::tables;
 use laneway_raft::CommittedEntry;
 use laneway_storage::codec;
 use tokio::sync::oneshot;
@@ -46,6 +47,7 @@ impl Replica for RunningCatalog {
         driver.charge_machine(machine.measure_memory());
         let (handle, version) = (Arc::clone(&driver.handle), machine.version());
         *handle.progress.lock() = Progress::opened_at(version.0);
+        handle.level.read_from(&machine);
         *handle.machine_mut() = machine;
         handle.refresh_slots();
         handle.refresh_fence();
@@ -112,6 +114,9 @@ impl Replica for RunningCatalog {
                     .lock()
                     .advance(machine.version().0, deferrable);
                 if let (Some((table, key)), CatalogReply::Registry(Ok(revision))) = (written, &reply) {
+                    if table == tables::FEATURE_LEVEL {
+                        self.handle.level.read_from(&machine);
+                    }
                     self.handle.registry_log.record(table, *revision, key);
                 }
                 replies.push(reply);

@@ -7,10 +7,10 @@
 use laneway_core::catalog::{CatalogCommand, CatalogMachine};
 use laneway_core::internal::controls::Setting;
 use laneway_core::messages::{AdminAction, QueueAction};
-use laneway_core::registry::tables;
 use laneway_raft::FeatureLevel;
 
 use super::CatalogHandle;
+use crate::level::stored_level;
 
 /// One version in this many is never deferred, which bounds the tombstones and the rows of deleted queues.
 const DUE_EVERY: u64 = 256;
@@ -43,9 +43,11 @@ impl Deferrable {
             return None;
         };
         let queues = machine.messages();
-        // A gateway of an earlier release would wait for every partition.
+        // A gateway of an earlier release would wait for every partition. The level is that of this entry's
+        // time, so that all replicas defer the same changes.
+        let is_allowed = stored_level(machine).is_some_and(|(level, _)| level >= FeatureLevel::RELEASE_0_6);
         // Redrives and dead-letter policies write to a queue without a gateway that would look it up.
-        if !is_at_level(machine, FeatureLevel::RELEASE_0_6) || queues.redriving().next().is_some() {
+        if !is_allowed || queues.redriving().next().is_some() {
             return None;
         }
         match &command.action {
@@ -58,12 +60,6 @@ impl Deferrable {
             AdminAction::Change(..) => None,
         }
     }
-}
-
-pub(crate) fn is_at_level(machine: &CatalogMachine, level: FeatureLevel) -> bool {
-    let entry = machine.registry_entry(tables::FEATURE_LEVEL, 0);
-    let bytes = entry.and_then(|entry| entry.value[..].try_into().ok());
-    bytes.is_some_and(|bytes| FeatureLevel(u16::from_le_bytes(bytes)) >= level)
 }
 
 impl Progress {

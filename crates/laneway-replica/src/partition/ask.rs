@@ -146,9 +146,6 @@ pub struct PartitionHandle {
     /// Some message has a corrected payload, so deliveries must look for corrections.
     #[doc(hidden)]
     pub has_corrections: AtomicBool,
-    /// The feature level allows failure histories, so the next delivery switches them on.
-    #[doc(hidden)]
-    pub may_keep_histories: AtomicBool,
     pub applied_index: AtomicU64,
     /// The number of multi-partition transactions that are unfinished here.
     pub open_bundles: watch::Sender<usize>,
@@ -164,14 +161,6 @@ pub struct PartitionHandle {
     pub ends: Ends,
     #[doc(hidden)]
     pub occupancy: Occupancy,
-    /// The feature level allows dormant lanes, and receives that name their lanes. It is never cleared.
-    #[doc(hidden)]
-    pub is_at_level_6: AtomicBool,
-    /// The feature level allows the commands of release 0.7. It is never cleared. These flags can lag by
-    /// seconds after a start or a split, so code outside the actor should ask the catalog.
-    #[doc(hidden)]
-    pub is_at_level_7: AtomicBool,
-    pub(crate) is_at_level_8: AtomicBool,
     pub(crate) is_disk_low: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
     pub(crate) dormant_jobs: AtomicU64,
@@ -209,7 +198,6 @@ impl PartitionHandle {
             leadership: watch::Sender::default(),
             serving: AtomicBool::new(false),
             has_corrections: AtomicBool::new(false),
-            may_keep_histories: AtomicBool::new(false),
             applied_index: AtomicU64::new(0),
             open_bundles: watch::Sender::new(0),
             stored: watch::Sender::new(0),
@@ -217,9 +205,6 @@ impl PartitionHandle {
             next_message_due: watch::Sender::new(None),
             ends: Ends::default(),
             occupancy: Occupancy::default(),
-            is_at_level_6: AtomicBool::new(false),
-            is_at_level_7: AtomicBool::new(false),
-            is_at_level_8: AtomicBool::new(false),
             is_disk_low: AtomicBool::new(false),
             last_expired: AtomicU64::new(0),
             dormant_lanes: AtomicU64::new(0),

@@ -14,6 +14,7 @@ use laneway_core::internal::Owner;
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::Operation;
 use laneway_core::partition::PartitionMachine;
+use laneway_raft::FeatureLevel;
 use tokio::time::Instant;
 
 use super::oldest::receive_parts;
@@ -188,7 +189,7 @@ impl Running {
 
     fn has_retry_due(&self, queue: QueueId, lane: LaneId, group: Option<&str>) -> bool {
         self.machine.has_retry_due(queue, lane, group)
-            || self.handle.is_at_level_8.load(Ordering::Relaxed)
+            || self.context.level.allows(FeatureLevel::RELEASE_0_8)
                 && self.machine.messages().has_any_retry_due(queue, lane)
     }
 
@@ -241,7 +242,7 @@ impl Running {
         }
         let lanes: Vec<_> = self.retry_lanes(queue, None).collect();
         let count = lanes.len();
-        if self.handle.is_at_level_6.load(Ordering::Relaxed) {
+        if self.context.level.allows(FeatureLevel::RELEASE_0_6) {
             *operation = Operation::Control(ControlOp::ReceiveRetries(*receive, grant, worker, lanes));
         } else {
             // Below feature level 6 the lanes take turns, so new messages pass until a retry has its turn.

@@ -6,13 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::mem::take;
-use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{LaneId, Offset, QueueId};
 use laneway_core::internal::controls::{ControlOp, Grant, LaneChoice};
 use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::{Operation, Receive};
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 
 use super::Running;
 
@@ -77,7 +77,7 @@ impl Running {
 
     /// Turns any receive into a fair one with the same lanes, if the feature level allows that.
     pub(super) fn make_fair(&self, operation: &mut Operation) {
-        if !self.handle.is_at_level_7.load(Ordering::Relaxed) {
+        if !self.context.level.allows(FeatureLevel::RELEASE_0_7) {
             return;
         }
         let fair = match &mut *operation {
@@ -85,7 +85,7 @@ impl Running {
                 ControlOp::ReceiveFair(*receive, *grant, take(worker), LaneChoice::Oldest(take(lanes)))
             }
             Operation::Control(ControlOp::ReceiveRetries(receive, grant, worker, lanes)) => {
-                let lanes = if self.handle.is_at_level_8.load(Ordering::Relaxed) {
+                let lanes = if self.context.level.allows(FeatureLevel::RELEASE_0_8) {
                     LaneChoice::AllRetries(take(lanes))
                 } else {
                     LaneChoice::Retries(take(lanes))
@@ -106,7 +106,7 @@ impl Running {
     fn lanes_for(&mut self, queue: QueueId, wanted: usize) -> Option<Vec<(LaneId, u32)>> {
         let lanes = self.machine.messages().interchangeable_lanes(queue)?;
         let ahead = self.overlay.add_receive(queue, wanted);
-        if lanes.len() < 2 || ahead >= DEPTH_MAX || !self.handle.is_at_level_6.load(Ordering::Relaxed) {
+        if lanes.len() < 2 || ahead >= DEPTH_MAX || !self.context.level.allows(FeatureLevel::RELEASE_0_6) {
             return None;
         }
         let mut counts: Vec<(LaneId, u32)> = Vec::new();

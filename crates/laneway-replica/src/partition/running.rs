@@ -3,7 +3,6 @@
 
 use std::ops::DerefMut;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::partition::{LaneSizes, PartitionMachine};
 use laneway_core::reply::Reply;
 use laneway_core::time::Stamps;
-use laneway_raft::{CommittedEntry, offload};
+use laneway_raft::{CommittedEntry, FeatureLevel, offload};
 use laneway_storage::codec;
 use laneway_storage::payload::PayloadStore;
 use tokio::sync::oneshot;
@@ -255,7 +254,7 @@ impl Running {
                     ..
                 })
         );
-        leases && !self.machine.keeps_histories() && self.handle.may_keep_histories.load(Ordering::Relaxed)
+        leases && !self.machine.keeps_histories() && self.context.level.allows(FeatureLevel::RELEASE_0_4)
     }
 
     fn add_to_draft(

@@ -3,12 +3,12 @@
 //!
 //! A round starts once a second and takes short steps, between which the partition serves requests.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::command::{Command, ReclaimLanes};
 use laneway_core::partition::{LaneScan, Visit};
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 
 use super::{PartitionMsg, Running};
 use crate::driver::Msg;
@@ -106,7 +106,7 @@ impl Running {
     fn propose_for_idle(&mut self, scan: &mut LaneScan) {
         let (machine, now) = (&self.machine, self.now().wall);
         let (idle_seconds, empty_seconds) = (self.idle_seconds(), self.empty_seconds());
-        let may_pack = self.handle.is_at_level_6.load(Ordering::Relaxed);
+        let may_pack = self.context.level.allows(FeatureLevel::RELEASE_0_6);
         let (mut idle, mut empty) = (Vec::new(), Vec::new());
         scan.step(machine, STEP_BUDGET, |lane, view| {
             let is_older = |seconds| seconds == 0 || view.newest.plus_seconds(seconds) <= now;

@@ -80,6 +80,7 @@ impl Setup {
                 ClusterClock::new(self.seams.clock, others).moved_by(&self.settings.clock_offset_us),
             ),
             fence: Arc::default(),
+            level: Arc::default(),
             hold: Arc::new(Hold::new(self.settings.archive_hold_bytes_max)),
             limits: Arc::new(self.limits),
             settings: Arc::new(self.settings),
@@ -117,6 +118,7 @@ impl Replicas {
         let mut context = setup.into_context();
         let catalog_handle = CatalogHandle::new(&context.limits, count);
         context.fence = Arc::clone(&catalog_handle.fence);
+        context.level = Arc::clone(&catalog_handle.level);
         let (limits, data_dir) = (&context.limits, &context.data_dir);
         let mut catalog_context = context.clone();
         catalog_context.dir = data_dir.join("catalog");
@@ -139,8 +141,6 @@ impl Replicas {
             storage: Arc::clone(&context.storage),
             table: Arc::clone(&table),
             catalog,
-            catalog_handle: Arc::clone(&catalog_handle),
-
             checkpoint_bytes: Arc::clone(&checkpoint_bytes),
         })
         .map_err(|source| StartError::Io("starting a thread", source))?;

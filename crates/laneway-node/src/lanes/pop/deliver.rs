@@ -23,7 +23,6 @@ use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::controls::corrections::Corrections;
 use crate::lanes::stored::to_message;
 use crate::lanes::{Lanes, PopReply};
-use crate::routing::features::allow_histories;
 use crate::routing::{AtLeader, RouteError, Target, refused, unexpected, unreadable};
 use laneway_core::time::WallTime;
 
@@ -64,7 +63,6 @@ impl AtLeader<Lanes> for Claim {
 
     async fn run(self, gateway: &Lanes, group: PartitionId) -> Result<Option<Delivered>, RequestError> {
         let partition = gateway.replicas.own_partition(group)?;
-        allow_histories(&gateway.replicas, partition);
         if self.confirmed {
             partition.read_index().await?;
         }

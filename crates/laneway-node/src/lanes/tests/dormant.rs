@@ -187,6 +187,38 @@ async fn lists_of_lanes_are_packed_right_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lists_of_lanes_are_packed_right_after_a_split() {
+    let cluster = TestCluster::start_of(1, |options| {
+        options.partitions = 1;
+        options.storage.debug_journal_bytes_max = 1 << 20;
+    })
+    .await;
+    let node = cluster.node(0);
+    fill(node).await;
+    let pushed = node.pop(pop_of("g")).await.unwrap().lanes[0].messages[0].created;
+    advance(2000).await;
+    grow(node, 2).await;
+    let seek = SeekRequest {
+        request_id: None,
+        queue: "q".into(),
+        group: "g".into(),
+        lane: None,
+        to: SeekTarget::At(pushed.plus_seconds(1)),
+    };
+    node.seek(seek).await.unwrap();
+    let listed = eventually(async || {
+        let records = node.journal(1).unwrap().records(0);
+        let mut applied = records.flat_map(|record| record.unwrap().commands);
+        applied.find_map(|applied| match applied.command {
+            Command::Seek(_) => Some(None),
+            Command::SeekV2(_, starts) => Some(Some(starts.count() as u64)),
+            _ => None,
+        })
+    });
+    assert_eq!(listed.await, Some(LANES / 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn purged_lanes_go_after_seven_days_without_retention() {
     let cluster = start_with(|settings| settings.follows_clock_jumps = true).await;
     let node = cluster.node(0);

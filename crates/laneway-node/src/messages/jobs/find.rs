@@ -71,7 +71,7 @@ impl Messages {
     #[doc(hidden)]
     pub fn job_label(&self, message: Position) -> Response<'_, JobLabel> {
         Box::pin(async move {
-            if !self.has_details() {
+            if !self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
                 return Ok(JobLabel::default());
             }
             self.router.at_slot(message.lane.slot(), ReadLabel(message)).await

@@ -363,7 +363,7 @@ impl Messages {
     pub(crate) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
         self.require_records().await?;
         let read = ReadJob(project.to_owned(), id);
-        let found = if self.confirm_details().await? {
+        let found = if self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
             self.router
                 .at_slot(id.slot(), ReadFullJob(read))
                 .await?

@@ -93,11 +93,7 @@ impl Messages {
         self.router.feature_level() >= FeatureLevel::RELEASE_0_5
     }
 
-    /// Like [`Self::has_details`], but asks the cluster, because a new node's catalog may still be empty.
-    pub(crate) async fn confirm_details(&self) -> Result<bool, RequestError> {
-        Ok(self.has_details() || Box::pin(self.router.has_level(FeatureLevel::RELEASE_0_5)).await?)
-    }
-
+    /// The caller has learned the level, which decides whether the record keeps its tenant.
     pub(crate) fn describe(&self, queue: &Queue, outgoing: &Outgoing) -> Result<Described, RequestError> {
         let Outgoing {
             message,

@@ -15,7 +15,7 @@ use crate::messages::header::{DeadJob, Header};
 use crate::messages::leader::Leader;
 use crate::messages::outgoing::JobRequest;
 use crate::messages::{Stored, WallTime, is_sealed_body};
-use crate::routing::features::feature_level;
+use crate::routing::features::known_level;
 
 /// The libraries' default.
 const KEEP_SECONDS_ASSUMED: u32 = 86_400;
@@ -126,7 +126,7 @@ impl<'a> Restoration<'a> {
     /// A full node restores nothing, because the replay may be what empties it.
     pub(crate) async fn commit(self, leader: &Leader<'_>, holder: QueueId) -> Result<(), RequestError> {
         let count = self.jobs.len();
-        if count == 0 || feature_level(leader.replicas) < FeatureLevel::RELEASE_0_8 {
+        if count == 0 || known_level(leader.replicas)? < FeatureLevel::RELEASE_0_8 {
             return Ok(());
         }
         let command = MessageCommand::on(holder, Operation::Control(ControlOp::RestoreJobs(self.jobs)));
@@ -150,7 +150,7 @@ impl Leader<'_> {
     ) -> Result<Vec<Option<Stored>>, RequestError> {
         let mut messages = self.read(positions.clone(), bytes_max).await?;
         let failures = self.recent_failures(positions.clone()).await?;
-        let is_carried = feature_level(self.replicas) >= FeatureLevel::RELEASE_0_8;
+        let is_carried = known_level(self.replicas)? >= FeatureLevel::RELEASE_0_8;
         let jobs = self.query(move |tables, now| {
             Vec::from_iter(
                 positions

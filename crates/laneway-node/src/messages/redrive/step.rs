@@ -24,6 +24,7 @@ use crate::messages::leader::{Apply, Leader};
 use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
 use crate::messages::placement::tenant_slot;
 use crate::messages::{Error, Messages, Queue, RedriveCounts, WallTime};
+use crate::routing::features::known_level;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, unreadable};
 
@@ -80,6 +81,7 @@ impl AtLeader<Messages> for Step {
     type Answer = Result<Stepped, Error>;
 
     async fn run(self, owner: &Messages, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        known_level(&owner.replicas)?;
         let leader = Leader::at_version(&owner.replicas, group, self.task.version).await?;
         Ok(Box::pin(self.step(owner, &leader, None)).await)
     }
@@ -90,6 +92,7 @@ impl AtLeader<Messages> for DeadLetterStep {
     type Answer = Result<Stepped, Error>;
 
     async fn run(self, owner: &Messages, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        known_level(&owner.replicas)?;
         let leader = Leader::at_version(&owner.replicas, group, self.step.task.version).await?;
         Ok(Box::pin(self.step.step(owner, &leader, Some(self.on_expired))).await)
     }

@@ -9,6 +9,7 @@ use laneway_core::internal::workflows::{
     NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId, WorkflowReply,
 };
 use laneway_core::messages::{MessageReply, Rejection};
+use laneway_raft::FeatureLevel;
 
 use super::change::ChangeWorkflow;
 use super::read::{WorkflowStatus, step_index};
@@ -202,7 +203,7 @@ impl Messages {
             .map(|placed| placed.job.outgoing.job)
             .find(JobRequest::is_set);
         self.require_job_fields(asked.unwrap_or_default()).await?;
-        let has_details = asked.is_some() || self.confirm_details().await?;
+        let has_details = self.router.learn_level().await? >= FeatureLevel::RELEASE_0_5;
         for _ in 0..VALIDATIONS_MAX {
             let Some(queues) = self.queues_of(jobs).await? else {
                 continue;

@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::jobs::{JobState, JobView};
 use laneway_core::internal::workflows::{StepCounts, Workflow, WorkflowId, WorkflowState};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -97,7 +98,7 @@ impl Messages {
                 limit: page.limit,
                 bytes_max: grant.bytes(),
             };
-            let found = if self.confirm_details().await? {
+            let found = if self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
                 self.router
                     .at_slot(id.slot(), ReadFullStep(read))
                     .await?

@@ -13,6 +13,7 @@ use laneway_core::ids::PartitionId;
 use laneway_core::registry::tables;
 use laneway_raft::internal::{proposal_in, rewind};
 use laneway_raft::{FeatureLevel, GENERATION_MAX, Group, GroupState, node_id};
+use laneway_replica::internal::decode_level;
 use laneway_replica::seams::Seams;
 use laneway_replica::{Replicas, Setup};
 use laneway_storage::codec::{self, Envelope};
@@ -251,11 +252,11 @@ pub(super) fn inspect(
         let (_, decoded) = codec::decode_catalog_entry(&body).map_err(|error| too_new(&error))?;
         let mut levels = decoded.commands.iter().filter_map(|command| match command {
             CatalogCommand::Registry(write) if write.table == tables::FEATURE_LEVEL => {
-                Some(u16::from_le_bytes(write.value.as_ref()?[..].try_into().ok()?))
+                decode_level(write.value.as_ref()?)
             }
             _ => None,
         });
-        let level = levels.find(|level| *level > level_max.0);
+        let level = levels.find(|level| *level > level_max);
         return level.map_or(Ok(()), |level| Err(too_new(&format!("feature level {level}"))));
     }
     let (_, decoded, _) = codec::decode_entry(&body).map_err(|error| too_new(&error))?;

@@ -10,6 +10,7 @@ use laneway_core::registry::Write;
 use laneway_core::registry::tables::{INHERITED, RENEWED_MAX_WAITS};
 use laneway_core::settings::QueueRow;
 use laneway_raft::FeatureLevel;
+use laneway_replica::internal::stored_level;
 
 /// Present if projects have no default quotas.
 const NO_DEFAULT_QUOTAS: u128 = 0;
@@ -85,7 +86,7 @@ pub(crate) fn notes(catalog: &CatalogMachine) -> Vec<String> {
 }
 
 fn has_level_3(catalog: &CatalogMachine) -> bool {
-    super::level_in(catalog).is_some_and(|(level, _)| level >= FeatureLevel::RELEASE_0_3)
+    stored_level(catalog).is_some_and(|(level, _)| level >= FeatureLevel::RELEASE_0_3)
 }
 
 #[cfg(test)]
