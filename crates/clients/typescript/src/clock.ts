@@ -4,17 +4,13 @@ import timers from 'node:timers';
 import promises from 'node:timers/promises';
 
 // They are read once, because node:test replaces the properties of these modules.
-const { setImmediate: realImmediate, clearImmediate: clearRealImmediate } = timers;
+const { setImmediate: realImmediate } = timers;
 export const { setInterval: realInterval, clearInterval: clearRealInterval } = timers;
 export const { setTimeout: sleep, setImmediate: nextTurn } = promises;
 
 /** Instrumentation may wrap the global function too, but then it returns a real handle. */
 export function hasFakeTimers(): boolean {
-  if (setImmediate === realImmediate) return false;
-  const [real, other] = [realImmediate(() => {}), setImmediate(() => {})];
-  clearRealImmediate(real);
-  clearImmediate(other);
-  return !(other instanceof real.constructor);
+  return setImmediate !== realImmediate && !(setImmediate(() => {}) instanceof realImmediate(() => {}).constructor);
 }
 
 /** Calls `run` in the next turn of the event loop, or sooner if a test advances its fake timers. */
