@@ -275,7 +275,8 @@ class Simulation:
         record, process, now = delivery.record, delivery.process, self.loop.now
         is_cut_off = now < self.cut_until + LEASE or (process and process.was_refused)
         if delivery.end == "expired" and process and record.act != "block in a task":
-            self.check(1, process.has_crashed or is_cut_off, delivery)
+            is_left = self.is_embedded and process.is_stopping
+            self.check(1, process.has_crashed or is_cut_off or is_left, delivery)
             delivery.is_excused = process.was_surprised or process.was_impatient or is_cut_off
         if delivery.end in ("ack", "nack") and (delivery.finished or -math.inf) > self.disturbed_until:
             self.check(2, now - delivery.finished < 8, delivery)
@@ -317,4 +318,4 @@ def runs(record):
 
 
 def isolation(record):
-    return 60 if record.attempts >= limit(record) else {2: 1, 3: 10}.get(record.expiries, 60)
+    return 60 if record.attempts >= limit(record) else {2: 1, 3: 1}.get(record.expiries, 60)

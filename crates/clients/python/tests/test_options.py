@@ -78,6 +78,7 @@ def test_the_table_has_each_flag_of_the_worker_command():
     defaults = vars(args) | {"concurrency": _command._options(args)["concurrency"]}
     listed = {
         flag.split()[0]: int(default) if default.isdigit() else None
-        for flag, default, _ in rows("jobs.md", "The worker command")
+        for flag, default, effect in rows("jobs.md", "The worker command")
+        if "only in TypeScript" not in effect
     }
     assert listed == {"--" + name.replace("_", "-"): value or None for name, value in defaults.items()}

@@ -119,7 +119,7 @@ def test_one_kill_costs_no_concurrency():
 
 
 def test_only_last_attempts_wait_for_a_suspect():
-    suspect, last, other = Record("return", 9, expiries=3), Record("return", 1, limit=1), Record("return", 1)
+    suspect, last, other = Record("return", 9, expiries=4), Record("return", 1, limit=1), Record("return", 1)
     Simulation([suspect, last, other]).run()
     assert overlap(runs(suspect) + runs(other)) and not overlap(runs(suspect) + runs(last))
 
@@ -130,7 +130,7 @@ def test_after_two_kills_the_jobs_start_a_second_apart():
     assert max(starts) - min(starts) < 10
 
 
-@pytest.mark.parametrize(("expiries", "bound"), [(2, 1), (3, 10), (4, 60)])
+@pytest.mark.parametrize(("expiries", "bound"), [(2, 1), (3, 1), (4, 60)])
 @pytest.mark.parametrize("kinds", ["suspect last", "last suspect", "suspect suspect"])
 def test_a_parent_keeps_its_child_out_only_for_a_time(kinds, expiries, bound):
     first, second = ({"limit": 1} if each == "last" else {"expiries": expiries} for each in kinds.split())

@@ -16,13 +16,15 @@ from ._async import AsyncClient
 from ._discovery import UsageError, find_jobs, imported_jobs
 from ._errors import LanewayError
 from ._handlers import DeclaredHandler
+from ._health import Health
 from ._job_functions import Declared
 from ._job_worker import JobRunner
 from ._logs import set_up_logging
 from ._processes import ProcessOptions, ProcessRunner
 from ._signals import stop_on_signals
+from ._threads import limit_free_memory
 from ._transport import Settings
-from ._worker import LEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
+from ._worker import CANCEL_SECONDS_DEFAULT, LEASE_SECONDS_MAX, AsyncWorker, WorkerOptions, are_empty
 from ._worker.batcher import NO_JOBS, Batched
 
 _log = logging.getLogger("laneway")
@@ -32,6 +34,7 @@ ABOUT = "Runs the jobs and handlers that modules declare, until SIGTERM or Ctrl-
 _CONCURRENCY_DEFAULT = 8
 _CONCURRENCY_MAX = 10_000
 _SECONDS_MAX = 366 * 24 * 3600
+_EMPTY_POLL_SECONDS = 0.1
 
 Queues = Mapping[str, Mapping[str, Declared[...]]]
 
@@ -68,6 +71,12 @@ def add_flags(work: argparse.ArgumentParser) -> None:
             "how long jobs may run after a stop (25)",
         ),
         (
+            "--cancel-timeout",
+            _number(float, 0, _SECONDS_MAX),
+            None,
+            "how long they then have to end, once cancelled (1)",
+        ),
+        (
             "--start-timeout",
             _number(float, 0.001, _SECONDS_MAX),
             120,
@@ -84,7 +93,13 @@ def add_flags(work: argparse.ArgumentParser) -> None:
         ("--max-memory-per-process", "MIB", "replace a child process that holds more memory after a job"),
     ]:
         work.add_argument(flag, type=_number(int, 1, 10**9), metavar=unit, help=text)
+    text = "serve GET /livez and GET /readyz on this port"
+    work.add_argument("--health-port", type=_number(int, 1, 65_535), metavar="PORT", help=text)
+    work.add_argument(
+        "--health-host", metavar="HOST", help="the address for that port (default: all interfaces)"
+    )
     for flag, text in [
+        ("--until-empty", "exit once the queues have no ready job, and none runs here"),
         ("--all", "also serve the other queues whose jobs the modules import"),
         ("--capture-logs", "also write what a job gives to logging to the job's log"),
         ("--prune-schedules", "delete the schedules of the served queues that no job declares any more"),
@@ -110,6 +125,10 @@ def _check(args: argparse.Namespace) -> None:
         raise UsageError("--processes is not available on Windows")
     if (args.max_jobs_per_process or args.max_memory_per_process) and not args.processes:
         raise UsageError("--max-jobs-per-process and --max-memory-per-process need --processes")
+    if args.health_host is not None and not args.health_port:
+        raise UsageError("--health-host needs --health-port")
+    if args.until_empty and args.reload:
+        raise UsageError("use --until-empty or --reload, not both")
 
 
 def _choose(args: argparse.Namespace) -> tuple[Queues, list[DeclaredHandler]]:
@@ -167,7 +186,9 @@ def _job_worker(
                 client,
                 queue,
                 jobs,
-                ProcessOptions(args.modules, args.all, *timeouts, *limits, args.capture_logs),
+                ProcessOptions(
+                    args.modules, args.all, *timeouts, *limits, args.capture_logs, args.cancel_timeout
+                ),
             )
             cleanup.push_async_callback(runner.end_children)
         else:
@@ -177,7 +198,11 @@ def _job_worker(
     cleanup.callback(runner.close)
     runner.source.prunes_schedules = args.prune_schedules
     _log.info("serving the queue %r: %s", queue, ", ".join(jobs))
-    return runner.worker(options)
+    worker = runner.worker(options)
+    if args.cancel_timeout is not None:
+        # A child is killed after that time, and its job then needs a moment to end.
+        worker._cancel_timeout = args.cancel_timeout + (CANCEL_SECONDS_DEFAULT if args.processes else 0)
+    return worker
 
 
 def _handler_worker(
@@ -188,19 +213,33 @@ def _handler_worker(
     except (TypeError, ValueError) as error:
         raise UsageError(f"the handler of {handler.queue!r}: {error}") from None
     cleanup.callback(close)
+    if args.cancel_timeout is not None:
+        worker._cancel_timeout = args.cancel_timeout
     name = getattr(handler.function, "__name__", "")
     _log.info("serving the queue %r with the handler %s", handler.queue, name)
     return worker
 
 
 async def _work(
-    queues: Queues, handlers: Sequence[DeclaredHandler], args: argparse.Namespace, exits: bool
+    queues: Queues, handlers: Sequence[DeclaredHandler], args: argparse.Namespace, exits: bool, health: Health
 ) -> int:
-    loop, status = asyncio.get_running_loop(), 0
+    loop, status, exit = asyncio.get_running_loop(), 0, _exit.Exit()
 
     def stop() -> None:
         for worker in workers:
             worker.stop()
+
+    def on_signal() -> None:
+        if not any(each._stopping.is_set() for each in workers):
+            running = sum(len(each._dispatcher.running) for each in workers)
+            _log.info("stopping; %d running handler(s) have %g s to finish", running, args.shutdown_timeout)
+        stop()
+
+    async def stop_when_empty() -> None:
+        while not are_empty(workers):  # noqa: ASYNC110
+            await asyncio.sleep(_EMPTY_POLL_SECONDS)
+        _log.info("the queues are empty")
+        stop()
 
     async def run(worker: AsyncWorker) -> None:
         nonlocal status
@@ -220,12 +259,16 @@ async def _work(
         workers = [_job_worker(queue, jobs, args, cleanup) for queue, jobs in queues.items()]
         workers += [_handler_worker(handler, args, cleanup) for handler in handlers]
         if exits:
-            _exit.release_together(workers)
-        with stop_on_signals(lambda: loop.call_soon_threadsafe(stop)):
+            _exit.release_together(workers, exit.run_handlers)
+        if args.health_port:
+            cleanup.callback(asyncio.create_task(health.watch(workers)).cancel)
+        if args.until_empty:
+            cleanup.callback(asyncio.create_task(stop_when_empty()).cancel)
+        with stop_on_signals(lambda: loop.call_soon_threadsafe(on_signal)):
             await asyncio.gather(*map(run, workers))
     _log.info("stopped")
     if exits and any(each._dispatcher.has_interrupted for each in workers):
-        _exit.force_soon(status)
+        exit.force_soon(status)
     return status
 
 
@@ -235,11 +278,16 @@ def run(args: argparse.Namespace, exits: bool = True) -> int:
         _check(args)
         if args.reload:
             return _reload.run(_without_reload(args))
-        queues, handlers = _choose(args)
-        set_up_logging(args.capture_logs)
-        if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):
-            _log.info("the modules also import jobs of %s; pass --all to serve them", ", ".join(others))
-        return asyncio.run(_work(queues, handlers, args, exits))
+        if exits:
+            limit_free_memory()
+        health = Health(args.lease)
+        # Before the imports, which may take long.
+        with health.serving(args.health_host, args.health_port):
+            queues, handlers = _choose(args)
+            set_up_logging(args.capture_logs)
+            if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):
+                _log.info("the modules also import jobs of %s; pass --all to serve them", ", ".join(others))
+            return asyncio.run(_work(queues, handlers, args, exits, health))
     except UsageError as error:
         if error.__cause__:
             traceback.print_exception(error.__cause__)

@@ -8,16 +8,23 @@ import contextlib
 import os
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from ._worker import AsyncWorker
 
 # The time that the interpreter gets to reach its exit handlers by itself.
 _EXIT_SECONDS = 1.0
+# The same after those handlers, when another worker may be starting a job that still runs here.
+_RELEASED_EXIT_SECONDS = 0.05
 
 
-def release_together(workers: Sequence[AsyncWorker]) -> None:
-    """A job that still runs goes back only when no other worker keeps the process alive."""
+def release_together(
+    workers: Sequence[AsyncWorker], before_release: Callable[[], None] = lambda: None
+) -> None:
+    """A job that still runs goes back only when nothing else keeps the process alive.
+
+    `before_release` is called if there is such a job, and may block.
+    """
     remaining, is_last = len(workers), asyncio.Event()
 
     async def arrive() -> None:
@@ -26,26 +33,48 @@ def release_together(workers: Sequence[AsyncWorker]) -> None:
         # An error may have ended only this one.
         for worker in workers:
             worker.stop()
-        if not remaining:
+        if remaining:
+            await is_last.wait()
+            return
+        try:
+            if any(each._dispatcher.running_jobs for each in workers):
+                await asyncio.gather(*(each._hold_running_jobs() for each in workers))
+                # This logs their failures while an error tracker still runs. The requests need the loop.
+                for worker in workers:
+                    worker._dispatcher.abandon_jobs()
+                before_release()
+        finally:
             is_last.set()
-        await is_last.wait()
 
     for worker in workers:
         worker._before_exit = arrive
 
 
-def force_soon(status: int) -> None:
-    """Python would wait for a job's own threads, and for a task that ignores its cancellation."""
+class Exit:
+    def __init__(self) -> None:
+        self._seconds = _EXIT_SECONDS
 
-    def force() -> None:
+    def run_handlers(self) -> None:
+        """Runs the `atexit` functions early. As at the exit, they get the main thread and see no loop."""
+        self._seconds, loop = _RELEASED_EXIT_SECONDS, asyncio.get_running_loop()
+        asyncio._set_running_loop(None)
         try:
             atexit._run_exitfuncs()
-            with contextlib.suppress(OSError, ValueError):
-                sys.stdout.flush()
         finally:
-            os._exit(status)
+            asyncio._set_running_loop(loop)
 
-    timer = threading.Timer(_EXIT_SECONDS, force)
-    timer.daemon = True
-    atexit.register(timer.cancel)
-    timer.start()
+    def force_soon(self, status: int) -> None:
+        """Python would wait for a job's own threads, and for a task that ignores its cancellation."""
+        timer = threading.Timer(self._seconds, _force, [status])
+        timer.daemon = True
+        atexit.register(timer.cancel)
+        timer.start()
+
+
+def _force(status: int) -> None:
+    try:
+        atexit._run_exitfuncs()
+        with contextlib.suppress(OSError, ValueError):
+            sys.stdout.flush()
+    finally:
+        os._exit(status)

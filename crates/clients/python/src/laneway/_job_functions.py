@@ -21,6 +21,7 @@ from ._job_log import new_line, running_log
 from ._message import Message, OnTimeout, Sent
 from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
+from ._transport import before_call
 from ._worker import check_on_timeout
 from ._worker.outcomes import Failed, check_handler, check_result
 from ._workflows import AsyncJobHandle, JobCall
@@ -90,6 +91,7 @@ class BaseJob(Generic[C]):
         attributes: Mapping[str, str] | None = None,
         sleeps: int = 0,
         signal: Any = None,
+        group: str | None = None,
     ) -> None:
         self.id: str | None = None
         """The same in every attempt. `None` only in a `Job` that a test has made."""
@@ -98,6 +100,8 @@ class BaseJob(Generic[C]):
         """The attempt after which it becomes a dead letter, if the worker knows that."""
         self.workflow: str | None = None
         self.step: str | None = None
+        self.group = group
+        """Its tenant, or in a FIFO queue its group. Pass it on to a follow-up with `options(group=…)`."""
         self.attempt = attempt
         """Counts deliveries from 1."""
         self.attributes = attributes or {}
@@ -130,6 +134,7 @@ class BaseJob(Generic[C]):
             message._attempt.last_attempt,
         )
         job.sleeps, job.signal = record.get("sleeps") or 0, record.get("signal")
+        job.group = message.lane
         job._client, job._message, job._report = client, message, report
         return job
 
@@ -332,8 +337,9 @@ class Declared(Generic[P]):
     @contextmanager
     def _running(self, job: BaseJob[Any], message: Message) -> Iterator[None]:
         """Directs `JobLogHandler` to the job, and notes an error that is not to be retried."""
-        outer = running_log.get()
+        outer, outer_hook = running_log.get(), before_call.get()
         running_log.set(job.log)
+        before_call.set(message._attempt.before_call)
         try:
             yield
         except (DeadLetter, Postpone, RetryAfter, Sleep):
@@ -349,6 +355,7 @@ class Declared(Generic[P]):
             # A token would be refused if the garbage collector closes an abandoned coroutine.
             if running_log.get() == job.log:
                 running_log.set(outer)
+                before_call.set(outer_hook)
 
     def _handle(self, message: Message, report: Report) -> Awaitable[None] | None:
         """Runs one attempt, and leaves its result in the message."""

@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl, urlencode
 
 import msgspec
 
-from . import _job_queues, _job_schedules
+from . import _job_queues, _job_schedules, _logs
 from ._errors import LanewayError, Postpone
 from ._job_functions import Declared, function_for
 from ._job_log import DeliveryLog
@@ -24,8 +24,8 @@ from ._message import Message
 from ._starts import Starts
 from ._tasks import start_as_task
 from ._threads import HandlerPool
-from ._transport import in_halves
-from ._worker import AsyncWorker, WorkerOptions
+from ._transport import escape, in_halves
+from ._worker import RELEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
 from ._worker.dispatcher import StartHandler
 from ._worker.message_source import MessageSource
 from ._worker.outcomes import Failed
@@ -61,7 +61,6 @@ class JobSource(MessageSource):
         self._is_prepared = False
         # The queue's limit: 0 without a dead-letter queue, and `None` if it is unknown.
         self.attempts_max: int | None = None
-        self.limits_in_flight = False
         self.prunes_schedules = False
         self._lease = 0
         # The progress that is still to be sent. It is empty if only the job's log is.
@@ -224,6 +223,12 @@ class JobSource(MessageSource):
             return [error] * len(changes)
 
 
+def pauses_or_purges(queue: str, method: str, path: str) -> bool:
+    """Any change of the queue's settings counts as a pause."""
+    own = f"/v1/queues/{escape(queue)}"
+    return (method, path.partition("?")[0]) in (("PATCH", own), ("POST", f"{own}/purge"))
+
+
 def _is_full(error: LanewayError) -> bool:
     return error.status in (429, 507) or error.code in ("storage_full", "limit_reached", "overloaded")
 
@@ -249,6 +254,8 @@ def _outcome(verb: Verb) -> str:
 
 
 def _log_attempt(settlement: Settlement, rejection: LanewayError | None) -> None:
+    # The job may have configured logging.
+    _logs.reenable()
     level = logging.INFO if settlement.error is None else logging.WARNING
     if not _log.isEnabledFor(level):
         return
@@ -293,7 +300,7 @@ class JobRunner:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def worker(self, options: WorkerOptions) -> AsyncWorker:
-        worker = self._client._worker(self.source, self._start, options)
+        worker = self._worker = self._client._worker(self.source, self._start, options)
         self.source.on_lost = lambda message: worker._lose(message) if message in worker._leases else None
         self.source.on_error = worker._report
         return worker
@@ -326,7 +333,15 @@ class JobRunner:
             attempt.confirm_start = partial(self._starts.confirm, message)
         elif attempt.is_last:
             attempt.confirm_start = partial(self._starts.confirm_from_thread, message, self._loop)
+        attempt.before_call = self._before_call
         return self._launch(job, message)
+
+    async def _before_call(self, method: str, path: str) -> None:
+        # A task that a job has started may outlive the worker.
+        if pauses_or_purges(self.source.queue, method, path) and self._loop and self._loop.is_running():
+            future = asyncio.run_coroutine_threadsafe(self._worker._release_prefetched(), self._loop)
+            # An async job's caller may be blocking that loop.
+            await asyncio.wait([asyncio.wrap_future(future)], timeout=RELEASE_SECONDS_MAX)
 
     async def _end_spent(self, job: Declared[...], message: Message) -> None:
         # The broker knew the limit, so it has no dead-letter queue. The record keeps its last error.

@@ -2,7 +2,8 @@
 
 They exchange lines of JSON over a socket. The parent sends what to import, and then jobs. For each job the
 child sends `started`, any number of `progress` and `log`, and its `result` or `failure` with its `memory`.
-Before the function of a last attempt it also sends `confirm`, and waits for an empty line.
+Before the function of a last attempt it also sends `confirm`, and waits for an empty line. It does the same
+with `release` before the job pauses or purges its queue.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from . import _django, _guard, _sentry, _tracing
@@ -30,10 +32,10 @@ from ._discovery import find_jobs
 from ._errors import JobCancelled, Postpone
 from ._failures import ErrorDetails
 from ._job_functions import AsyncJobFunction, Declared, Report, function_for
-from ._job_worker import JobRunner
+from ._job_worker import JobRunner, pauses_or_purges
 from ._logs import set_up_logging
-from ._message import Message
-from ._worker.outcomes import Failed, conclude
+from ._message import Flag, Message
+from ._worker.outcomes import SHUTDOWN, Failed, conclude
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -47,6 +49,7 @@ _PAUSE_SECONDS = 1.0
 # A result of 1 MiB fits, however it is escaped.
 _LINE_BYTES_MAX = 8 << 20
 _PR_SET_PDEATHSIG = 1
+_JOB_TASK = "laneway-job"
 # Read before the modules are imported. They may change it, and do so again in each child.
 _START_FOLDER = os.getcwd()
 
@@ -64,6 +67,8 @@ class ProcessOptions:
     jobs_max: int | None
     memory_mib_max: int | None
     captures_logs: bool = False
+    # Without it, a shutdown kills a job's child at once.
+    cancel_timeout: float | None = None
 
 
 def _line(**fields: object) -> bytes:
@@ -72,9 +77,13 @@ def _line(**fields: object) -> bytes:
 
 class _Child:
     def __init__(
-        self, process: asyncio.subprocess.Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        process: asyncio.subprocess.Process,
+        channel: socket.socket,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
     ) -> None:
-        self.process, self.writer, self._reader = process, writer, reader
+        self.process, self.writer, self._channel, self._reader = process, writer, channel, reader
         self.jobs = 0
         self.ended = asyncio.create_task(self._watch())
 
@@ -82,6 +91,10 @@ class _Child:
         await self.process.wait()
         # What it has started may still run, and hold the socket open.
         self._kill_group()
+        # Its last lines may still be unread.
+        with contextlib.suppress(OSError):
+            while data := self._channel.recv(_LINE_BYTES_MAX):
+                self._reader.feed_data(data)
         self.writer.transport.abort()
 
     def kill(self) -> None:
@@ -143,12 +156,15 @@ class ProcessRunner(JobRunner):
     ) -> None:
         super().__init__(client, queue, jobs)
         self.source.isolates_suspects = False
+        # All children watch this pipe, and cancel their jobs once it is readable.
+        self._cancel_pipe = list(os.pipe()) if options.cancel_timeout else []
         self._setup = _line(
             path=sys.path,
             modules=options.modules,
             serves_all=options.serves_all,
             queue=queue,
             captures_logs=options.captures_logs,
+            cancel_pipe=self._cancel_pipe[:1],
         )
         self._options = options
         self._guard = _Guard()
@@ -167,6 +183,8 @@ class ProcessRunner(JobRunner):
                 child.kill()
             await asyncio.gather(*(child.ended for child in self._children))
             self._guard.close()
+            for descriptor in self._cancel_pipe:
+                os.close(descriptor)
 
     def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:
         return asyncio.create_task(self._run(message, job._timeout or self._options.timeout))
@@ -186,7 +204,11 @@ class ProcessRunner(JobRunner):
                 child.writer.write(b"\n")
                 outcome = await asyncio.wait_for(self._outcome(child, message), timeout)
         except BaseException as error:
-            child.kill()
+            try:
+                if self._cancel_pipe and message._attempt.interruption == SHUTDOWN:
+                    await self._cancel_in_child(child, message)
+            finally:
+                child.kill()
             if isinstance(error, asyncio.TimeoutError):
                 raise Failed("nack", f"TimeoutError: the handler timed out after {timeout:g} s") from None
             if isinstance(error, ChildProcessError):
@@ -197,6 +219,13 @@ class ProcessRunner(JobRunner):
             verb, text, delay, details = failure
             raise Failed(verb, text, delay, details and ErrorDetails(*details), is_logged=True)
         message._attempt.result = outcome["result"].encode()
+
+    async def _cancel_in_child(self, child: _Child, message: Message) -> None:
+        """Cancels the jobs of all children, and waits for the end of this one."""
+        os.write(self._cancel_pipe[1], b"x")
+        with contextlib.suppress(ChildProcessError, asyncio.TimeoutError):
+            if not message._attempt.confirm_start:
+                await asyncio.wait_for(self._outcome(child, message), self._options.cancel_timeout)
 
     def _reuse_or_end(self, child: _Child, memory: int) -> None:
         child.jobs += 1
@@ -212,7 +241,9 @@ class ProcessRunner(JobRunner):
 
     async def _hand_over(self, message: Message) -> _Child:
         """Returns once a child has begun the job. Only a new child that hangs costs the job an attempt."""
-        fields = {name: getattr(message, name) for name in ("body", "id", "queue", "attempt", "attributes")}
+        fields = {
+            name: getattr(message, name) for name in ("body", "id", "queue", "lane", "attempt", "attributes")
+        }
         shared = {name: getattr(message._attempt, name) for name in _SHARED}
         line = _line(message=fields, delivery=message._receipt, shared=shared)
         while True:
@@ -242,7 +273,10 @@ class ProcessRunner(JobRunner):
         while "receipt" in (line := await child.read()):
             if line["receipt"] != message._receipt:
                 continue
-            if "log" in line:
+            if "release" in line:
+                await self._worker._release_prefetched()
+                child.writer.write(b"\n")
+            elif "log" in line:
                 self._report(message, line["log"])
             else:
                 self.source.report(message, line["progress"].encode())
@@ -260,13 +294,13 @@ class ProcessRunner(JobRunner):
                     *(sys.executable, "-c", code),
                     cwd=_START_FOLDER,
                     stdin=asyncio.subprocess.DEVNULL,
-                    pass_fds=[theirs.fileno()],
+                    pass_fds=[theirs.fileno(), *self._cancel_pipe[:1]],
                     start_new_session=True,
                 )
             except BaseException:
                 writer.close()
                 raise
-        child = _Child(process, reader, writer)
+        child = _Child(process, ours, reader, writer)
         self._children.add(child)
         child.ended.add_done_callback(lambda _: self._forget(child))
         # The child runs none of the user's code before it gets the setup.
@@ -286,6 +320,8 @@ def serve(descriptor: int) -> None:
     os.set_inheritable(descriptor, False)
     # A signal handler may log while its thread holds the lock.
     channel, turn, pid = socket.socket(fileno=descriptor), threading.RLock(), os.getpid()
+    # A thread of a job must not read the next job's line.
+    reading, cancelled = threading.Lock(), Flag()
 
     def send(**fields: object) -> None:
         with turn:
@@ -307,27 +343,52 @@ def serve(descriptor: int) -> None:
     async def confirm_async() -> None:
         confirm()
 
+    async def before_call(message: Message, method: str, path: str) -> None:
+        if pauses_or_purges(message.queue, method, path) and os.getpid() == pid:
+            with reading:
+                if not message._attempt.ended:
+                    send(release=True, receipt=message._receipt)
+                    lines.readline()
+
     with channel, channel.makefile("rb") as lines, contextlib.closing(asyncio.new_event_loop()) as loop:
         setup = json.loads(lines.readline())
+        for pipe in setup["cancel_pipe"]:
+            os.set_inheritable(pipe, False)
+            threading.Thread(target=_await_cancel, args=(pipe, cancelled, loop), daemon=True).start()
         sys.path[:] = setup["path"]
         jobs = find_jobs(setup["modules"], setup["serves_all"])[setup["queue"]]
         set_up_logging(setup["captures_logs"])
         for line in lines:
             request = json.loads(line)
             message = Message(**request["message"])
-            message._receipt = request["delivery"]
+            message._receipt, message._lost = request["delivery"], cancelled
             vars(message._attempt).update(request["shared"], started=time.monotonic())
             job = function_for(message, jobs)
             if message._attempt.is_last:
                 message._attempt.confirm_start = confirm_async if job._is_async else confirm
+            message._attempt.before_call = partial(before_call, message)
             send(started=True)
-            send(**_attempt(job, message, report, loop), memory=_resident_bytes())
-            message._attempt.ended = time.monotonic()
+            outcome = _attempt(job, message, report, loop)
+            with reading:
+                message._attempt.ended = time.monotonic()
+            send(**outcome, memory=_resident_bytes())
             if not multiprocessing.connection.wait([channel], _django.IDLE_SECONDS):
                 _django.close_idle_connections()
         _django.close_idle_connections()
         for client in {job._client for job in jobs.values() if isinstance(job, AsyncJobFunction)}:
             loop.run_until_complete(client.close())
+
+
+def _await_cancel(pipe: int, cancelled: Flag, loop: asyncio.AbstractEventLoop) -> None:
+    def cancel_task() -> None:
+        for task in asyncio.all_tasks(loop):
+            if task.get_name() == _JOB_TASK:
+                task.cancel()
+
+    multiprocessing.connection.wait([pipe])
+    cancelled.set()
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(cancel_task)
 
 
 async def _handle_async(job: AsyncJobFunction[..., Any], message: Message, report: Report) -> None:
@@ -343,7 +404,7 @@ def _attempt(
     try:
         with _tracing.processing(message):
             if isinstance(job, AsyncJobFunction):
-                loop.run_until_complete(_handle_async(job, message, report))
+                loop.run_until_complete(loop.create_task(_handle_async(job, message, report), name=_JOB_TASK))
             else:
                 with _django.fresh_connections():
                     job._handle(message, report)
@@ -353,7 +414,7 @@ def _attempt(
             # The job has forked, and this copy must not answer for it.
             raise
         # Only this process has the exception, for an error tracker.
-        failure = conclude(message, error, None)
+        failure = conclude(message, error, None, message.lease_lost)
         details = failure.details and dataclasses.astuple(failure.details)
         return {"failure": [failure.verb, failure.error, failure.delay, details]}
     finally:

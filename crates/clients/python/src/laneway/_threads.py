@@ -9,6 +9,7 @@ import inspect
 import os
 import queue
 import selectors
+import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -37,6 +38,10 @@ _CANCEL_POLL_SECONDS = 0.1
 # Passing the GIL between threads costs more than a handler that is this quick.
 _QUICK_SECONDS = 0.0002
 _BURST_SECONDS = 0.001
+# The parameters of glibc's `mallopt`, and the variables with which a user sets them.
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_MALLOC_VARIABLES = ("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_", "GLIBC_TUNABLES")
+_LARGE_BLOCK_BYTES = 4 << 20
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -172,14 +177,18 @@ def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
         if task:
             task.cancel()
 
-    async def run() -> tuple[Any, BaseException | None]:
+    # Neither a frame nor the task may keep the error: a cycle would keep the job's variables in memory.
+    errors: list[BaseException] = []
+
+    async def run() -> T | None:
         watcher = asyncio.create_task(cancel_if_lost(asyncio.current_task()))
         try:
             async with _django.async_connections():
-                return await job(), None
+                return await job()
         except BaseException as error:
             # `SystemExit` would end the loop.
-            return None, error
+            errors.append(error)
+            return None
         finally:
             watcher.cancel()
 
@@ -187,10 +196,21 @@ def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
         spare = LoopThread()
         if _job_loops.setdefault(pid, spare) is not spare:
             spare.close()
-    result, error = _job_loops[pid].run(run())
-    if error is not None:
-        raise error
+    result = _job_loops[pid].run(run())
+    if errors:
+        raise errors.pop()
     return cast(T, result)
+
+
+def limit_free_memory() -> None:
+    """glibc keeps up to 64 MiB that a thread has freed for that thread, even while it is idle."""
+    if sys.platform == "linux" and os.environ.keys().isdisjoint(_MALLOC_VARIABLES):
+        # Only the worker command needs it.
+        import ctypes
+
+        if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+            mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK_BYTES)
+            mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BLOCK_BYTES)
 
 
 def check_blocking_handler(handler: Handler) -> None:
@@ -267,6 +287,8 @@ class HandlerPool:
             # The loop is closed if the handler has outlived its client.
             with contextlib.suppress(RuntimeError):
                 future.get_loop().call_soon_threadsafe(self._finish)
+        # An error's traceback leads to this frame. A cycle would keep the handler's variables in memory.
+        del future
 
     def _handle(self, message: Message) -> BaseException | None:
         try:

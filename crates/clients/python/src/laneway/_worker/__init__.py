@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -47,7 +49,12 @@ _FINISHED_MAX = 10_000
 # It also pauses after jobs were given back because of a suspect, since a backlog may have many more.
 _GIVE_BACK_PAUSE = 0.25
 # How long a handler has to end once it was interrupted at shutdown.
-_INTERRUPT_SECONDS = 1.0
+CANCEL_SECONDS_DEFAULT = 1.0
+# The least lease of a job that runs on while the process runs its exit functions.
+_EXIT_LEASE_SECONDS = 30
+# How long a job's pause or purge waits for the prefetched jobs to go back, and how often it checks.
+RELEASE_SECONDS_MAX = 2.0
+_RELEASE_POLL_SECONDS = 0.005
 _LOG_INTERVAL = 10.0
 _SHORT_ERROR_CHARS = 100
 
@@ -138,10 +145,14 @@ class AsyncWorker:
         )
         # The worker command sets this. It returns when the process is about to exit.
         self._before_exit: Callable[[], Awaitable[object]] | None = None
+        self._cancel_timeout = CANCEL_SECONDS_DEFAULT
         self._has_run = self._are_handlers_done = False
         self._error: Exception | None = None
         self._failures = 0
         self._log_at = 0.0
+        # When a message was last settled, and when the last long poll began that got none.
+        self._settled_at = self._empty_at = -math.inf
+        self._has_received = False
 
     async def run(self) -> None:
         """Works until `stop`. Raises the error that no retry can fix, such as `AuthError`, if one ends it.
@@ -206,10 +217,11 @@ class AsyncWorker:
         self.stop()
         try:
             self._dispatcher.interrupt_all()
-            await self._wait_for_handlers(_INTERRUPT_SECONDS)
+            await self._wait_for_handlers(self._cancel_timeout)
             if self._before_exit:
                 await self._before_exit()
-                self._dispatcher.abandon_jobs()
+            else:
+                self._dispatcher.spare_suspicion(self._lease_seconds)
             self._are_handlers_done = True
             self._wake.set()
             # Time for one attempt at a hung node, and one at another.
@@ -226,6 +238,29 @@ class AsyncWorker:
                 task.cancel()
             await asyncio.wait(tasks)
 
+    async def _hold_running_jobs(self) -> None:
+        """Renews their leases for a time in which the loop does not run, and waits for the open requests."""
+        if messages := list(self._dispatcher.running_jobs.values()):
+            for message in messages:
+                self._leases[message].remove(message)
+            seconds, most = max(self._lease_seconds, _EXIT_LEASE_SECONDS), self._source.batch_max
+            for start in range(0, len(messages), most):
+                # The lease that they have may be enough.
+                with contextlib.suppress(LanewayError):
+                    await self._source.renew(messages[start : start + most], seconds, _LATE_SECONDS)
+        if self._open:
+            await asyncio.wait(self._open, timeout=_POLL_SECONDS)
+
+    async def _release_prefetched(self) -> None:
+        """Returns when the broker has them again. With several handlers, more jobs would start anyway."""
+        deadline = monotonic() + RELEASE_SECONDS_MAX
+        while self._concurrency == 1 and self._prefetch.is_for_jobs and monotonic() < deadline:
+            self._dispatcher.release_prefetched()
+            is_receiving = any(each.prefetch for each in self._open.values())
+            if not is_receiving and all(each._attempt.started for each in self._leases):
+                return
+            await asyncio.sleep(_RELEASE_POLL_SECONDS)
+
     def _enqueue(self, settlement: Settlement) -> None:
         if settlement.message._attempt.is_in_transaction:
             self._forget(settlement.message)
@@ -236,6 +271,7 @@ class AsyncWorker:
         self._wake.set()
 
     def _forget(self, message: Message) -> None:
+        self._settled_at = monotonic()
         self._leases.pop(message).remove(message)
         gate.remove(message)
 
@@ -316,12 +352,15 @@ class AsyncWorker:
             self._settler.limit.on_success()
             again = self._confirm(settlements, rejections)
             if request.size:
-                self._failures = 0
+                self._failures, self._has_received = 0, True
                 may_prefetch = self._has_job_hint() and not gate.suspects
                 self._planner.on_response(request.size, len(messages), monotonic(), may_prefetch)
             if messages:
                 self._accept(request, messages, max(0, monotonic() - started - wait))
             elif not settlements and (request.kind == "poll" or failures):
+                # A node that is shutting down responds at once, whatever the queue holds.
+                if request.kind == "poll" and monotonic() - started >= wait / 2:
+                    self._empty_at = max(self._empty_at, started)
                 await asyncio.sleep(started + _POLL_PAUSE - monotonic())
             return again
         except LanewayError as error:
@@ -446,6 +485,13 @@ class AsyncWorker:
     def _end_with(self, error: Exception) -> None:
         self._error = self._error or error
         self.stop()
+
+
+def are_empty(workers: Sequence[AsyncWorker]) -> bool:
+    """Whether none has work, or has got any since the last outcome of all, which may have sent a message."""
+    if any(len(each._leases) > each._dispatcher.delayed for each in workers):
+        return False
+    return min(each._empty_at for each in workers) > max(each._settled_at for each in workers)
 
 
 def _refusal(settlement: Settlement, rejection: LanewayError) -> str | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +30,8 @@ class Attempt:
     timeout_from = 0.0
     # Set while the broker awaits the confirmation of its start. For an async job, it returns an awaitable.
     confirm_start: Callable[[], Any] | None = None
+    # Hears the method and path of each call that a named job makes, in any event loop, before it is sent.
+    before_call: Callable[[str, str], Awaitable[None]] | None = None
     # It is finished, or no other worker can get it. So it is renewed until the broker says that it is lost.
     outlasts_outage = False
     # Why the worker has interrupted its handler while the broker may still have the lease.

@@ -74,6 +74,9 @@ class BatchDispatcher(Dispatcher):
         for task in self.running.values():
             task.cancel()
 
+    def _handlers(self) -> list[asyncio.Future[None]]:
+        return list(self._calls.copy())
+
     def _cancel(self, batch: Batch) -> None:
         for call, held in self._calls.items():
             if batch in held:

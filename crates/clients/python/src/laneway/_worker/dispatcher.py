@@ -15,7 +15,7 @@ from .. import _sentry
 from .._message import Flag, Message, OnTimeout
 from .attempt import attempt_of
 from .leases import Batch
-from .outcomes import conclude, failure_of, is_unknown_job
+from .outcomes import SHUTDOWN, conclude, failure_of, is_unknown_job
 from .prefetch import Prefetch
 from .source import Settlement, Source
 from .suspects import gate
@@ -59,6 +59,8 @@ class Dispatcher:
         self._lanes: dict[str, deque[Batch]] = {}
         self._held = self._held_in_delay = 0
         self._timed_out: dict[Batch, TimeoutError] = {}
+        # The handlers that run on after their timeout.
+        self._overdue: set[asyncio.Future[None]] = set()
         self._waiting_suspects: list[Batch] = []
         self._review: asyncio.TimerHandle | None = None
         self._is_stopping = self.runs_tasks = self.has_interrupted = False
@@ -70,6 +72,26 @@ class Dispatcher:
     @property
     def runs(self) -> int:
         return len(self.running) + len(self._ready) + len(self._waiting_suspects)
+
+    @property
+    def delayed(self) -> int:
+        """The messages that it holds until the end of a postponement or a lane's backoff."""
+        return self._held_in_delay
+
+    @property
+    def is_hung(self) -> bool:
+        """Whether all handlers are past their timeout. Any thread may ask."""
+        overdue = self._overdue.copy()
+        return len(overdue) >= self._prefetch.concurrency and overdue.issuperset(self._handlers())
+
+    @property
+    def longest_timeout(self) -> float:
+        """Among the running handlers, or 0. Any thread may ask."""
+        firsts = [message for batch in self.running.copy() for message in list(batch.messages)[:1]]
+        return max((attempt_of(each).timeout or self._timeout or 0 for each in firsts), default=0)
+
+    def _handlers(self) -> list[asyncio.Future[None]]:
+        return list(self.running.copy().values())
 
     @property
     def reserve_seconds(self) -> float:
@@ -132,27 +154,45 @@ class Dispatcher:
             self.has_interrupted = True
         for batch in list(self.running):
             if not batch.lost.is_set():
-                attempt_of(batch.messages[0]).interruption = "interrupted by shutdown"
+                attempt_of(batch.messages[0]).interruption = SHUTDOWN
             self.interrupt(batch)
+
+    @property
+    def running_jobs(self) -> dict[Batch, Message]:
+        return {batch: batch.messages[0] for batch in self.running if attempt_of(batch.messages[0]).started}
 
     def abandon_jobs(self) -> None:
         """Settles the interrupted jobs whose handlers end only with the process."""
-        for batch in list(self.running):
-            if (attempt := attempt_of(batch.messages[0])).started:
-                if attempt.number == 1 and (attempt.last_attempt == 1 or attempt.is_last):
-                    # The limit may be the queue's.
-                    attempt.attempts_max = 1
-                self._end_run(batch, None)
+        for batch, message in self.running_jobs.items():
+            attempt = attempt_of(message)
+            if attempt.number == 1 and (attempt.last_attempt == 1 or attempt.is_last):
+                # The limit may be the queue's.
+                attempt.attempts_max = 1
+            self._end_run(batch, None)
+
+    def spare_suspicion(self, lease_seconds: int) -> None:
+        """Releases a job that runs on, if the end of its lease would make it a suspect. It waits as long."""
+        for batch, message in self.running_jobs.items():
+            attempt = attempt_of(message)
+            keeps_lease = attempt.attempts_max == 1 or attempt.is_in_transaction or batch in self._timed_out
+            # A release would also free its place in the queue's limit.
+            if attempt.record.get("expiries") and not keeps_lease and not self._source.limits_in_flight:
+                del self.running[batch]
+                self._settle_first(batch, Settlement(message, "release", delay=lease_seconds))
+                self._close(batch)
+
+    def release_prefetched(self) -> None:
+        """All go back, so that none overtakes the first. No more come until a handler has ended."""
+        self._prefetch.on_stall()
+        while self._ready and self._ready[0].starts_by:
+            self._close(self._ready.popleft())
 
     def close(self) -> None:
         """Ends its own tasks, which may wait for a handler that hangs."""
 
     def _dispatch(self) -> None:
         if self._ready and monotonic() >= (self._ready[0].starts_by or math.inf):
-            # All go back, so that none overtakes the first.
-            self._prefetch.on_stall()
-            while self._ready and self._ready[0].starts_by:
-                self._close(self._ready.popleft())
+            self.release_prefetched()
         while self._ready and (self._is_stopping or len(self.running) < self._prefetch.concurrency):
             batch = self._ready.popleft()
             if self._is_stopping or batch.lost.is_set():
@@ -218,9 +258,14 @@ class Dispatcher:
         if isinstance(future, asyncio.Task):
             future.cancel()
         effect = "its retry waits for it" if waits else 'a retry may overlap it, unless on_timeout is "wait"'
-        text = "the handler of %s runs on after its timeout; %s"
-        # The worker command drops the records that have a started message among their arguments.
-        _call_unless_done(future, _RUNS_ON_SECONDS, partial(_log.warning, text, repr(message), effect))
+
+        def on_overdue() -> None:
+            self._overdue.add(future)
+            future.add_done_callback(self._overdue.discard)
+            # The worker command drops the records that have a started message among their arguments.
+            _log.warning("the handler of %s runs on after its timeout; %s", repr(message), effect)
+
+        _call_unless_done(future, _RUNS_ON_SECONDS, on_overdue)
         return TimeoutError(f"the handler timed out after {timeout:g} s")
 
     def _release_stale(self, handled_before: int) -> None:

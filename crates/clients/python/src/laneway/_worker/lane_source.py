@@ -35,7 +35,7 @@ class LaneSource:
     mixes_verbs = True
     delays_retries = False
     hints = NO_HINTS
-    isolates_suspects = prefetches_jobs = has_retry_delay = overrides_retry = False
+    isolates_suspects = limits_in_flight = prefetches_jobs = has_retry_delay = overrides_retry = False
 
     def __init__(self, transport: Transport, queue: str, group: str, start: str) -> None:
         if start not in ("oldest", "new"):

@@ -33,7 +33,7 @@ class MessageSource:
     mixes_verbs = False
     delays_retries = True
     hints = NO_HINTS
-    isolates_suspects = prefetches_jobs = has_retry_delay = overrides_retry = False
+    isolates_suspects = prefetches_jobs = has_retry_delay = overrides_retry = limits_in_flight = False
     _retry_read_at = -math.inf
 
     def __init__(self, transport: Transport, queue: str) -> None:

@@ -7,7 +7,7 @@ import logging
 import math
 from typing import NamedTuple
 
-from .. import _retries, _sentry
+from .. import _logs, _retries, _sentry
 from .._errors import DeadLetter, Postpone, RetryAfter, Sleep
 from .._failures import ErrorDetails, details_of
 from .._message import Message
@@ -23,6 +23,7 @@ _ERROR_CHARS_MAX = 1024
 UNKNOWN_JOB = 'unknown job "'
 # It does so until the job has had so many deliveries, unless its limit is a queue's that allows a retry.
 _UNKNOWN_DELIVERIES = 10
+SHUTDOWN = "interrupted by shutdown"
 _UNCOMMITTED = "the handler returned without committing its transaction"
 _NO_GENERATOR = "a handler must not be a generator, which would never run"
 
@@ -154,6 +155,8 @@ def conclude(
         backoff = _retries.delay_after(attempt.number, attempt.backoff)
     fate = decide(attempt, error, backoff, is_interrupted)
     if fate.level:
+        # The handler may have configured logging.
+        _logs.reenable()
         is_described = isinstance(error, Failed) or (is_interrupted and fate.verb != "ack")
         with _sentry.scopes_of(message):
             _log_failure(message, fate, None if is_described else error)

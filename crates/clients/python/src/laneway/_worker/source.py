@@ -76,6 +76,8 @@ class Source(Protocol):
     hints: wire.WorkerHints
     # Whether its messages are named jobs that run in this process.
     isolates_suspects: bool
+    # Whether the queue has a `maxInFlight`, as far as the worker knows.
+    limits_in_flight: bool
     # Whether it may follow the hint `mayPrefetchJobs`.
     prefetches_jobs: bool
     # Whether the program has given the worker a `retry_delay`.

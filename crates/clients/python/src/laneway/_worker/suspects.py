@@ -11,8 +11,9 @@ from time import monotonic
 
 from .._message import Message
 
-# How long a suspect is isolated, by its expiries. It grows, so that a slow crash is isolated too.
-_ISOLATION_SECONDS = (0, 0, 1, 10, 60)
+# How long a suspect is isolated, by its expiries. It is short at first, because deploys that end a process
+# make suspects of all its long jobs. Then it grows, so that a slow crash is isolated too.
+_ISOLATION_SECONDS = (0, 0, 1, 1, 60)
 # The gate opens this much earlier, so that jobs which went back for a second do not just miss it.
 _EARLY_SECONDS = 0.1
 
