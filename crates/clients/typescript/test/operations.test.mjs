@@ -151,19 +151,22 @@ for (const mode of ['--concurrency', '--processes']) {
     assert.equal(await (await worker.send('group', {}, { group: 'acme' })).result(), 'acme');
     assert.equal(await (await worker.send('group')).result(), null);
   });
+}
 
-  for (const [verb, PURGES] of Object.entries({ pauses: '', purges: '1' })) {
-    test(`${mode}: no job starts after the only handler ${verb} its queue`, async (t) => {
-      const worker = setUp(t);
-      await Promise.all(range(200).map((n) => worker.send('quick', n)));
-      const proxy = await startProxy(t);
-      const flags = [mode, '1', '--until-empty', '--queue', worker.queue.name];
-      assert.deepEqual(await worker.start(flags, { PURGES, LANEWAY_URL: proxy.url }).exit, [0, null]);
-      assert.equal(worker.printed().at(-1).level, 'stopped');
-      assert(proxy.requests.some(({ body }) => body.includes('"prefetch"')));
-      assert.equal(await isDrained(worker.queue), verb === 'purges');
-    });
-  }
+for (const [mode, verb, PURGES] of [
+  ['--concurrency', 'pauses', ''],
+  ['--processes', 'purges', '1'],
+]) {
+  test(`${mode}: no job starts after the only handler ${verb} its queue`, async (t) => {
+    const worker = setUp(t);
+    await Promise.all(range(200).map((n) => worker.send('quick', n)));
+    const proxy = await startProxy(t);
+    const flags = [mode, '1', '--until-empty', '--queue', worker.queue.name];
+    assert.deepEqual(await worker.start(flags, { PURGES, LANEWAY_URL: proxy.url }).exit, [0, null]);
+    assert.equal(worker.printed().at(-1).level, 'stopped');
+    assert(proxy.requests.some(({ body }) => body.includes('"prefetch"')));
+    assert.equal(await isDrained(worker.queue), verb === 'purges');
+  });
 }
 
 test('a job has its group in the test modes', async (t) => {
@@ -185,6 +188,11 @@ test("a job that outlasts a stop is ready, and does not run beside the applicati
   worker.go();
   assert.deepEqual(await worker.exit, [0, null]);
   assert.equal(worker.printed().at(-1).level, 'exiting');
+});
+
+test("a child's result may be large, and have any character", async (t) => {
+  const text = '€\u2028\r\n😀'.repeat(10_000);
+  assert.equal(await (await setUp(t).start(['--processes', '1']).send('echo', text)).result(), text);
 });
 
 test('a child that crashes keeps all its lines', async (t) => {

@@ -2,7 +2,6 @@
 
 import { type ChildProcess, fork } from 'node:child_process';
 import { join } from 'node:path';
-import { createInterface } from 'node:readline';
 import type { Readable } from 'node:stream';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -221,14 +220,15 @@ class Child {
     // A process that could not be started may have no pipes.
     const input = this.#process.stdio?.[REPORTS_FD] as Readable | undefined;
     if (!input) return Promise.resolve();
-    const lines = createInterface({ input }).on('line', (line) => {
-      try {
-        this.#hear(JSON.parse(line) as Report);
-      } catch {
-        // The child was killed in the middle of a line.
-      }
+    // `readline` would also split at U+2028, which JSON does not escape.
+    let unfinished = '';
+    input.setEncoding('utf8').on('data', (text: string) => {
+      const lines = text.split('\n');
+      lines[0] = unfinished + lines[0];
+      unfinished = lines.pop() ?? '';
+      for (const line of lines) this.#hear(JSON.parse(line) as Report);
     });
-    return new Promise((resolve) => lines.on('close', resolve).on('error', resolve));
+    return new Promise((resolve) => input.on('close', resolve).on('error', resolve));
   }
 
   #hear(report: Report): void {

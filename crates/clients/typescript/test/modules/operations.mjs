@@ -28,6 +28,7 @@ const queue = client.messageQueue(QUEUE);
 const last = client.messageQueue(`${QUEUE}-next`).job('last', () => print('last')(''));
 
 queue.job('group', (_, job) => job.group);
+queue.job('echo', (text) => text);
 queue.job('first', () => sleep(1_500).then(() => void last.send()));
 queue.job('later', () => Promise.reject(new RetryAfter(3_600_000)));
 
