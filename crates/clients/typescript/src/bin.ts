@@ -195,7 +195,7 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
     await Promise.all([pool?.close(), flushSends()]);
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
   };
-  onDisconnect = stop;
+  onStop = stop;
   if (settings.endsWhenEmpty) whenEmpty(() => (log('INFO', 'empty', {}), stop()));
   watchRejections();
   await runUntilSignal({ run, stop }, logWarning);
@@ -212,17 +212,19 @@ function exit(code: number, error?: unknown): void {
   process.stdout.write('', () => process.stderr.write(text, () => process.exit(code)));
 }
 
-/** Under `--reload`. While the modules load, there is nothing to wait for. */
-let onDisconnect = (): void => exit(0);
+/** Stops the command without a signal's default action. While the modules load, there is nothing to wait for. */
+let onStop = (): void => exit(0);
 
 async function main(): Promise<void> {
   const settings = parseFlags();
   if (!settings) return void process.stdout.write(USAGE);
   // Like `console`, it goes on when the reader of its lines has gone.
   process.stderr.on('error', () => undefined);
-  if (isReloaded) process.once('disconnect', () => onDisconnect());
-  if (isReloaded && !process.connected) return onDisconnect();
+  if (isReloaded) process.once('disconnect', () => onStop());
+  if (isReloaded && !process.connected) return onStop();
   const supervises = settings.reloads && !isReloaded;
+  // A container's first process ignores a signal that has no listener, and would then start jobs after its stop.
+  if (process.pid === 1 && !supervises) process.on('SIGTERM', () => onStop());
   if (settings.health && !supervises) command.health = await Health.listen(settings.health);
   const running = supervises ? runWithReload() : serve(settings, await choose(settings));
   await running.then(

@@ -223,6 +223,14 @@ test("its lines go to standard error whatever becomes of the console, or to the 
   assert.deepEqual([stderr, events('info'), events('warn')], ['', ['serving', 'serving', 'succeeded'], ['failed']]);
 });
 
+test("as a container's first process, it ends on a SIGTERM that comes while it loads the modules", async (t) => {
+  const asInit = ['--import', 'data:text/javascript,Object.defineProperty(process,"pid",{value:1})'];
+  const worker = setUp(t).start([], { NEVER_LOADS: '1' }, asInit);
+  await until(() => worker.printed('loading').length > 0);
+  worker.child.kill('SIGTERM');
+  assert.deepEqual(await worker.exit, [0, null]);
+});
+
 test('it works on when nobody reads its lines', async (t) => {
   const worker = setUp(t).start();
   await until(() => worker.stderr.includes('serving'));

@@ -22,6 +22,7 @@ const logger = { info: print('info'), warn: print('warn'), error: print('error')
 if (LOGGER === 'throws') logger.info = () => null.field;
 if (LOGGER === 'silent') for (const level of ['log', 'info', 'warn', 'error']) console[level] = () => {};
 if (process.env.LOADS_SLOWLY) blockUntil(GO);
+if (process.env.NEVER_LOADS) await (print('loading')(''), appears(GO));
 
 const client = new Client({ logger });
 const queue = client.messageQueue(QUEUE);
