@@ -58,6 +58,14 @@ test('an existing queue stays as it is, and its worker warns once', async (t) =>
   assert.deepEqual(await summary(queue), [4 * DAY, true, 5]);
 });
 
+test('a key that cannot read queues learns that its queue is missing', async (t) => {
+  const proxy = await startProxy(t, ({ path }) =>
+    path === '/v1/queues/absent' ? { status: 403, body: {} } : undefined,
+  );
+  const job = connect(t, { urls: proxy.url }).messageQueue('absent').declare('job');
+  await assert.rejects(job.send(), { name: 'AuthError', status: 403, message: /^[^(]*absent.* \(.*\)$/ });
+});
+
 test('a key that cannot change queues can repeat its create', async (t) => {
   const isChange = ({ path, body }) => path !== '/v1/queues' && body;
   const proxy = await startProxy(t, (request) => (isChange(request) ? { status: 403, body: {} } : undefined));

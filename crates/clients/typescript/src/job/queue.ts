@@ -92,21 +92,24 @@ export class JobQueue {
   }, Boolean);
 
   /** Leaves an existing queue as it is. Concurrent callers share the requests. */
-  createIfMissing(): Promise<void> {
-    return (this.#creating ??= this.#create().finally(() => (this.#creating = undefined)));
+  createIfMissing(notFound?: unknown): Promise<void> {
+    return (this.#creating ??= this.#create(notFound).finally(() => (this.#creating = undefined)));
   }
 
   /** Creates the queue if it has jobs and a request has missed it. Returns whether it has. */
   async createAfter(error: unknown): Promise<boolean> {
     if (!isMissingQueue(error) || this.jobs.size + this.foreign.size === 0) return false;
-    await this.createIfMissing();
+    await this.createIfMissing(error);
     return true;
   }
 
-  async #create(): Promise<void> {
+  async #create(notFound: unknown): Promise<void> {
     try {
       await this.context.transport.call('GET /v1/queues/{id}', { parameter: this.name });
     } catch (error) {
+      // The broker's 404 says how to create the queue, which this key cannot do.
+      if (isForbidden(error) && notFound instanceof Error)
+        (error as Error).message = `${notFound.message} (${(error as Error).message})`;
       if (!isMissingQueue(error)) throw error;
       const create = (name: string, settings: QueueRequest): Promise<void> => this.#post({ name, ...settings });
       await createWithDefaults(create, this.name, await createDeadLetterQueue(create, this.name));
@@ -135,7 +138,7 @@ export async function withQueues<T>(queues: readonly JobQueue[], request: () => 
     return await request();
   } catch (error) {
     if (!isMissingQueue(error)) throw error;
-    await Promise.all([...new Set(queues)].map((queue) => queue.createIfMissing()));
+    await Promise.all([...new Set(queues)].map((queue) => queue.createIfMissing(error)));
     return request();
   }
 }
