@@ -118,7 +118,7 @@ export class QueueWorker<R> implements Worker {
   #wasOutage = false;
   #scheduled = false;
   #isReceiving = false;
-  #settledAt = -Infinity;
+  #busyAt = -Infinity;
   #emptyAt = -Infinity;
   #stoppedAt: number | undefined;
   #cancelledAt = Infinity;
@@ -151,7 +151,7 @@ export class QueueWorker<R> implements Worker {
       failed,
       settled: (batch) => {
         this.#leases.delete(batch);
-        if (command.pollMs) this.#settledAt = performance.now();
+        if (command.pollMs) this.#busyAt = performance.now();
         settings.gate?.leave(batch);
         this.#outcomes.giveUp(batch.deliveries);
       },
@@ -213,7 +213,7 @@ export class QueueWorker<R> implements Worker {
 
   /** @internal */
   status(): WorkerStatus {
-    const isBusy = this.#leases.size + this.#running.size > 0 || this.#source.hasLostReceives;
+    const holdsWork = this.#running.size > 0 || [...this.#leases.batches()].some(({ postponed }) => !postponed);
     return {
       queue: this.#source.queue,
       leaseMs: this.#source.leaseMs,
@@ -221,7 +221,7 @@ export class QueueWorker<R> implements Worker {
       running: [...this.#running].flatMap(({ current }) => current ?? []),
       isFull: this.#busy >= this.#concurrency,
       awaitsHandlers: this.#awaitsHandlers(performance.now()),
-      busyAt: isBusy ? performance.now() : this.#settledAt,
+      busyAt: holdsWork || this.#source.hasLostReceives ? performance.now() : this.#busyAt,
       emptyAt: this.#emptyAt,
     };
   }
@@ -602,7 +602,8 @@ export class QueueWorker<R> implements Worker {
     const isLane = !this.#source.delaysRetries;
     const delayMs = ending.action === 'release' || (ending.action === 'fail' && isLane) ? ending.delayMs : undefined;
     if (delayMs && this.#stoppedAt === undefined) {
-      batch.postponed = { ending, until: performance.now() + delayMs };
+      this.#busyAt = performance.now();
+      batch.postponed = { ending, until: this.#busyAt + delayMs };
       // Settling a lane needs only the failed message and the next, so the rest can leave memory.
       if (isLane) batch.deliveries.splice(batch.completed + 2);
     } else {

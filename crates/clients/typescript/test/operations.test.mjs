@@ -115,18 +115,19 @@ test('it is not live while every handler is past its timeout', async (t) => {
 
 test('--until-empty outlasts an outage, runs a follow-up in another queue, and leaves what is due later', async (t) => {
   const worker = setUp(t);
-  const handles = [await worker.send('first'), await worker.send('later')];
+  const handles = [await worker.send('first'), await worker.send('later'), await worker.send('postpone')];
   handles.push(await worker.send('group', {}, { delayMs: 3_600_000 }));
   await connect(t).messageQueue(`${worker.queue.name}-next`).create();
   let receives = 0;
   const proxy = await startProxy(t, ({ path }) => {
     // A consumer's key may not read a queue's counts.
-    if (!path.match(/\/(receive|ack|nack|visibility|messages)$/) && path.startsWith('/v1/')) return { status: 403 };
+    if (!path.match(/\/(receive|ack|nack|release|visibility|messages)$/) && path.startsWith('/v1/'))
+      return { status: 403 };
     return path.endsWith('/receive') && ++receives <= 4 ? NO_LEADER : undefined;
   });
   assert.deepEqual(await worker.start(['--until-empty'], { LANEWAY_URL: proxy.url }).exit, [0, null], worker.stderr);
   const states = await Promise.all(handles.map(async (handle) => (await handle.status()).state));
-  assert.deepEqual([states, worker.printed('last').length], [['succeeded', 'waiting', 'waiting'], 1]);
+  assert.deepEqual([states, worker.printed('last').length], [['succeeded', 'waiting', 'ready', 'waiting'], 1]);
   assert.match(worker.stderr, /INFO empty\n$/);
 });
 

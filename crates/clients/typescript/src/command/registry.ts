@@ -27,7 +27,7 @@ export interface WorkerStatus {
   readonly isFull: boolean;
   /** Whether a stop would still wait for one of its handlers. */
   readonly awaitsHandlers: boolean;
-  /** When the worker last held a message. */
+  /** When the worker last held a message that was not postponed. */
   readonly busyAt: number;
   /** The start of the latest long poll that ran its full time without a message. */
   readonly emptyAt: number;

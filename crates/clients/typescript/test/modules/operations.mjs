@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Client, RetryAfter } from 'laneway';
+import { Client, Postpone, RetryAfter } from 'laneway';
 
 const { QUEUE, GO, LOGGER } = process.env;
 
@@ -31,6 +31,7 @@ const last = client.messageQueue(`${QUEUE}-next`).job('last', () => print('last'
 queue.job('group', (_, job) => job.group);
 queue.job('echo', (text) => text);
 queue.job('first', () => sleep(1_500).then(() => void last.send()));
+queue.job('postpone', () => Promise.reject(new Postpone(3_600_000)));
 queue.job('later', () => Promise.reject(new RetryAfter(3_600_000)));
 
 const block = () => (print('blocking')(''), blockUntil(GO));
