@@ -25,7 +25,14 @@ const OLDER_CELERY: [(&str, &str); 2] = [("5.3.0", "5.3.0"), ("5.6.3", "5.6.2")]
 /// The variable with the path of Node 24, which `.ci/run` sets.
 const NODE_24: &str = "NODE_24";
 /// The test files that depend on the runtime: the command, rejections, asynchronous context and timers.
-const NODE_24_SAMPLE: &[&str] = &["command", "fake-timers", "idle-spans", "job-log", "network"];
+const NODE_24_SAMPLE: &[&str] = &[
+    "command",
+    "fake-timers",
+    "idle-spans",
+    "job-log",
+    "network",
+    "operations",
+];
 const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
 const NPM_OPTIONS: [&str; 5] = [
     "--prefer-offline",
