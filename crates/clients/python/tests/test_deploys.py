@@ -1,5 +1,6 @@
 """What stops, exits and pauses do to the jobs that a worker holds."""
 
+import signal
 import threading
 import time
 
@@ -105,24 +106,31 @@ def test_a_second_stop_releases_a_thread_unless_that_frees_its_place(client, nam
     done.set()
 
 
-def test_a_job_that_outlasts_a_deploy_is_ready_again_and_exit_functions_work(shop):
-    (shop.folder / "leave").touch()
-    with shop.working("slow_exit", "--shutdown-timeout=0"):
+def test_a_job_that_outlasts_a_deploy_is_ready_again_although_an_exit_function_hangs(shop):
+    with shop.working("slow_exit", "--shutdown-timeout=0", status=-signal.SIGKILL) as process:
         pid_of(job := shop.send("save", seconds=600))
-    assert progress_of(job) == ("ready", 0) and (shop.folder / "leaving").exists()
+        process.terminate()
+        wait_until((shop.folder / "leaving").exists)
+        process.kill()
+    assert progress_of(job) == ("ready", 0)
 
 
-def test_such_a_job_stays_leased_until_the_exit_functions_have_ended(shop):
+def test_a_unique_job_is_not_ready_before_the_exit_functions_and_the_process_have_ended(shop, proxy):
+    shop.environment["LANEWAY_URL"] = proxy.url
+    save = shop.client.message_queue(shop.name).declare("save")(lambda seconds: None)
     with shop.working("slow_exit", "--shutdown-timeout=0", "--lease=2") as process:
-        pid_of(job := shop.send("save", seconds=600))
+        pid_of(job := save.options(unique_key="one").send(seconds=600))
+        pid_of(plain := save.send(seconds=600))
         process.terminate()
         wait_until((shop.folder / "leaving").exists)
         lease_end = time.monotonic() + 2.2
         wait_until(lambda: job.status()["state"] != "running" or time.monotonic() > lease_end)
-        assert progress_of(job) == ("running", 1)
+        assert (progress_of(job), progress_of(plain)) == (("running", 1), ("ready", 0))
         (shop.folder / "leave").touch()
         process.wait(WAIT)
-    assert progress_of(job) == ("ready", 0)
+    wait_until(lambda: progress_of(job) == ("ready", 0))
+    [_, release] = [each.json for each in proxy.requests if each.path.endswith("/release")]
+    assert release["receipts"][0]["delay"] == 1
 
 
 @each_mode

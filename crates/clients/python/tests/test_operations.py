@@ -187,6 +187,19 @@ def test_djangos_command_logs_and_takes_the_new_flags(shop):
     assert done.returncode == 0 and f"own dead-lettered queue={shop.name} job=fail id={job.id}" in done.stderr
 
 
+def test_call_command_frees_the_port_of_the_probes(shop):
+    (shop.folder / "settings.py").write_text("INSTALLED_APPS = ['laneway.django']")
+    code = f"""
+import django, django.core.management as management
+django.setup()
+for _ in range(2):
+    flags = "--until-empty", "--health-port={free_port()}", "--health-host=127.0.0.1"
+    management.call_command("laneway_work", "jobs", *flags)
+"""
+    environment = shop.environment | {"DJANGO_SETTINGS_MODULE": "settings"}
+    subprocess.run([sys.executable, "-c", code], cwd=shop.folder, env=environment, timeout=WAIT, check=True)
+
+
 def test_a_child_that_crashes_keeps_all_lines_of_its_log(shop):
     with shop.working("jobs", "--processes=1", "--queue", shop.name):
         error_of(job := shop.send("crash"))

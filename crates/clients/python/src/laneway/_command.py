@@ -281,8 +281,12 @@ def run(args: argparse.Namespace, exits: bool = True) -> int:
         if exits:
             limit_free_memory()
         health = Health(args.lease)
-        # Before the imports, which may take long.
-        with health.serving(args.health_host, args.health_port):
+        with contextlib.ExitStack() as cleanup:
+            # Before the imports, which may take long. It also responds while the process exits.
+            if args.health_port:
+                close = health.serve(args.health_host, args.health_port)
+                if not exits:
+                    cleanup.callback(close)
             queues, handlers = _choose(args)
             set_up_logging(args.capture_logs)
             if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):

@@ -21,9 +21,10 @@ _RELEASED_EXIT_SECONDS = 0.05
 def release_together(
     workers: Sequence[AsyncWorker], before_release: Callable[[], None] = lambda: None
 ) -> None:
-    """A job that still runs goes back only when nothing else keeps the process alive.
+    """A job that still runs goes back only when no other worker keeps the process alive.
 
-    `before_release` is called if there is such a job, and may block.
+    If one must not run twice at once, `before_release` is called first, and may block. The others do not
+    wait for that, because a supervisor that loses patience would cost each an attempt.
     """
     remaining, is_last = len(workers), asyncio.Event()
 
@@ -37,11 +38,13 @@ def release_together(
             await is_last.wait()
             return
         try:
+            for worker in workers:
+                worker._dispatcher.abandon_jobs(with_exclusive=False)
             if any(each._dispatcher.running_jobs for each in workers):
                 await asyncio.gather(*(each._hold_running_jobs() for each in workers))
                 # This logs their failures while an error tracker still runs. The requests need the loop.
                 for worker in workers:
-                    worker._dispatcher.abandon_jobs()
+                    worker._dispatcher.abandon_jobs(with_exclusive=True)
                 before_release()
         finally:
             is_last.set()

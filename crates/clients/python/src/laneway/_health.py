@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from time import monotonic
 
@@ -51,18 +50,16 @@ class Health:
             return "waiting for the broker's first response"
         return None
 
-    @contextlib.contextmanager
-    def serving(self, host: str | None, port: int | None) -> Iterator[None]:
-        """Does nothing without a port."""
-        if not port:
-            yield
-            return
-        with _listen(host, port) as listener, contextlib.closing(LoopThread()) as thread:
-            server = thread.run(asyncio.start_server(self._serve, sock=listener, limit=_REQUEST_BYTES_MAX))
-            try:
-                yield
-            finally:
-                thread.run(self._close(server))
+    def serve(self, host: str | None, port: int) -> Callable[[], None]:
+        """Returns what ends the server."""
+        listener, thread = _listen(host, port), LoopThread()
+        server = thread.run(asyncio.start_server(self._serve, sock=listener, limit=_REQUEST_BYTES_MAX))
+
+        def close() -> None:
+            thread.run(self._close(server))
+            thread.close()
+
+        return close
 
     async def _close(self, server: asyncio.Server) -> None:
         server.close()

@@ -221,7 +221,7 @@ class AsyncWorker:
             if self._before_exit:
                 await self._before_exit()
             else:
-                self._dispatcher.spare_suspicion(self._lease_seconds)
+                self._dispatcher.release_expired_jobs(self._lease_seconds)
             self._are_handlers_done = True
             self._wake.set()
             # Time for one attempt at a hung node, and one at another.
@@ -239,7 +239,7 @@ class AsyncWorker:
             await asyncio.wait(tasks)
 
     async def _hold_running_jobs(self) -> None:
-        """Renews their leases for a time in which the loop does not run, and waits for the open requests."""
+        """Renews their leases for a time in which the loop does not run, and waits for the other requests."""
         if messages := list(self._dispatcher.running_jobs.values()):
             for message in messages:
                 self._leases[message].remove(message)
@@ -248,8 +248,9 @@ class AsyncWorker:
                 # The lease that they have may be enough.
                 with contextlib.suppress(LanewayError):
                     await self._source.renew(messages[start : start + most], seconds, _LATE_SECONDS)
-        if self._open:
-            await asyncio.wait(self._open, timeout=_POLL_SECONDS)
+        deadline = monotonic() + _POLL_SECONDS + _LATE_SECONDS
+        while (self._open or self._settler.has_work) and monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_RELEASE_POLL_SECONDS)
 
     async def _release_prefetched(self) -> None:
         """Returns when the broker has them again. With several handlers, more jobs would start anyway."""

@@ -161,25 +161,39 @@ class Dispatcher:
     def running_jobs(self) -> dict[Batch, Message]:
         return {batch: batch.messages[0] for batch in self.running if attempt_of(batch.messages[0]).started}
 
-    def abandon_jobs(self) -> None:
-        """Settles the interrupted jobs whose handlers end only with the process."""
+    def abandon_jobs(self, with_exclusive: bool) -> None:
+        """Settles the interrupted jobs whose handlers end only with the process.
+
+        A job is exclusive if its unique key, its FIFO group or a limit forbids a second copy.
+        """
         for batch, message in self.running_jobs.items():
             attempt = attempt_of(message)
             if attempt.number == 1 and (attempt.last_attempt == 1 or attempt.is_last):
                 # The limit may be the queue's.
                 attempt.attempts_max = 1
-            self._end_run(batch, None)
+            is_exclusive = (
+                attempt.record.get("unique") or batch.lane is not None or self._source.limits_in_flight
+            )
+            # The delay covers the moment until the exit.
+            if not is_exclusive or (with_exclusive and not self._try_release(batch, _GIVE_BACK_SECONDS)):
+                self._end_run(batch, None)
 
-    def spare_suspicion(self, lease_seconds: int) -> None:
-        """Releases a job that runs on, if the end of its lease would make it a suspect. It waits as long."""
+    def release_expired_jobs(self, lease_seconds: int) -> None:
+        """A second expiry would make a suspect of a job that runs on. It waits as long without one."""
         for batch, message in self.running_jobs.items():
-            attempt = attempt_of(message)
-            keeps_lease = attempt.attempts_max == 1 or attempt.is_in_transaction or batch in self._timed_out
             # A release would also free its place in the queue's limit.
-            if attempt.record.get("expiries") and not keeps_lease and not self._source.limits_in_flight:
-                del self.running[batch]
-                self._settle_first(batch, Settlement(message, "release", delay=lease_seconds))
-                self._close(batch)
+            if attempt_of(message).record.get("expiries") and not self._source.limits_in_flight:
+                self._try_release(batch, lease_seconds)
+
+    def _try_release(self, batch: Batch, delay: int) -> bool:
+        """Gives back a job whose handler still runs, unless its attempt must count."""
+        attempt = attempt_of(message := batch.messages[0])
+        if attempt.attempts_max == 1 or attempt.is_in_transaction or batch in self._timed_out:
+            return False
+        del self.running[batch]
+        self._settle_first(batch, Settlement(message, "release", delay=delay))
+        self._close(batch)
+        return True
 
     def release_prefetched(self) -> None:
         """All go back, so that none overtakes the first. No more come until a handler has ended."""
