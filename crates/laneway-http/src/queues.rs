@@ -5,7 +5,7 @@ pub(crate) mod any_id;
 pub(crate) mod call;
 mod controls;
 pub(crate) mod groups;
-mod job_defaults;
+pub(crate) mod job_defaults;
 mod log;
 pub(crate) mod message;
 pub(crate) mod queue;

@@ -8,5 +8,6 @@ mod filter;
 pub(crate) mod job;
 pub(crate) mod list;
 mod params;
+pub(crate) mod send;
 mod view;
 pub(crate) mod workflow;

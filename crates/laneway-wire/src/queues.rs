@@ -45,6 +45,8 @@ macro_rules! words {
 pub(crate) use words;
 
 mod groups;
+#[doc(hidden)]
+pub mod job_defaults;
 mod jobs;
 mod limits;
 mod log;

@@ -1,12 +1,15 @@
 //! Bodies of `/v1/jobs` and `/v1/workflows`. A job is a message with a record, and a workflow is a graph of
 //! steps, each with any number of jobs.
 
+mod send;
+
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use self::send::{SendJobRequest, SendJobResponse};
 use crate::input;
 use crate::inspect::HistoryGap;
 use crate::queues::{Attributes, RetryPolicy, attributes, seconds, words};

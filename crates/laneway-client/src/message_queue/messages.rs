@@ -7,6 +7,7 @@ use laneway_wire::queues::{
     ReceiveResponse, RescheduleRequest, Rescheduled, SendResponse, SettleResponse, VisibilityChange,
     VisibilityRequest,
 };
+use laneway_wire::workflows::{SendJobRequest, SendJobResponse};
 
 use super::MessageQueue;
 use crate::ClientError;
@@ -19,6 +20,13 @@ impl MessageQueue {
         let mut batch = JobBatch::default();
         batch.messages = messages;
         self.client.post(&self.path(&["messages"]), &batch).await
+    }
+
+    /// Sends one named job, and waits for its end for up to its `wait_time`. The broker creates a missing
+    /// queue if the key may. Needs a broker of release 0.9; [`crate::NamedJob`] works with earlier ones too.
+    pub async fn send_named_job(&self, job: &SendJobRequest) -> Result<SendJobResponse, ClientError> {
+        let wait = Duration::from_secs(job.wait_time.unwrap_or(0).into());
+        self.client.post_waiting(&self.path(&["jobs"]), job, wait).await
     }
 
     /// Receives messages, and hides them until they are settled or their visibility timeout ends.

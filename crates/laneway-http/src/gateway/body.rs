@@ -80,6 +80,16 @@ pub(crate) struct Received {
     measured_peak: u64,
 }
 
+impl Received {
+    /// Frees the body and all that was reserved for it.
+    pub(crate) fn release(&mut self) {
+        self.bytes = Bytes::new();
+        self.held.memory.resize(Size::default());
+        self.work.resize(Size::default());
+        self.headroom = None;
+    }
+}
+
 /// What one body has taken.
 #[derive(Debug)]
 struct Held {

@@ -40,6 +40,11 @@ impl Call {
         self.body.bytes = bytes::Bytes::new();
     }
 
+    /// Frees the body and its charge, before a long poll. Nothing that was made of it may remain.
+    pub(crate) fn release_body(&mut self) {
+        self.body.release();
+    }
+
     /// For a route whose body may be one payload of any size.
     pub(crate) async fn reserve_for_edit(&mut self) -> Result<(), ApiError> {
         let peak = peak::edit(self.body.bytes.len());

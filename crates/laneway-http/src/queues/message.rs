@@ -40,10 +40,14 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
         Box::pin(check_chosen_ids(call.messages(), call.caller(), ids)).await?;
     }
     let weight = Messages::send_weight(&messages);
+    let has_jobs = messages.iter().any(|outgoing| outgoing.keep_seconds.is_some());
     let results = call
         .messages()
         .send_outgoing(&queue, messages, call.idempotency_key()?);
-    let results = results.await?.into_iter().map(|result| {
+    let results = results
+        .await
+        .map_err(|error| error.advise_creation(&queue, has_jobs))?;
+    let results = results.into_iter().map(|result| {
         let sent = result.as_ref().ok().map(|accepted| accepted.sent);
         let job_id = result.as_ref().ok().and_then(Accepted::job_ref);
         let result = wire::SendResult {

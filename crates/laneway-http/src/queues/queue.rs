@@ -24,29 +24,19 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         .name
         .take()
         .ok_or_else(|| ApiError::bad_request("name is required"))?;
-    let name = name.trim().to_owned();
-    call.caller().check_queue(&name)?;
-    let queue_type = body.kind.map(queue_type).unwrap_or_default();
-    let new = NewQueue {
-        project: call.caller().project().to_owned(),
-        name,
-        queue_type,
-        settings: patch(&call, &body, queue_type, None).await?,
-        ..NewQueue::default()
-    };
-    controls::check(&call, &new.settings, new.queue_type, None).await?;
-    let (queue, created) = match call
-        .messages()
-        .create_queue(new.clone(), call.idempotency_key()?)
-        .await
-    {
-        Err(error) if error.code == ErrorCode::QueueExists => (
-            job_defaults::find_equal(call.messages(), new)
-                .await
-                .ok_or(error)?,
-            false,
-        ),
-        result => result?,
+    let (name, key) = (name.trim(), call.idempotency_key()?);
+    call.caller().check_queue(name)?;
+    let (queue, created) = if body.for_jobs == Some(true) {
+        Box::pin(job_defaults::create(&call, name, body, key)).await?
+    } else {
+        let new = new_queue(&call, name, &body).await?;
+        match call.messages().create_queue(new.clone(), key).await {
+            Err(error) if error.code == ErrorCode::QueueExists => {
+                let equal = job_defaults::find_equal(call.messages(), new).await;
+                (equal.ok_or(error)?, false)
+            }
+            result => result?,
+        }
     };
     let status = if created {
         StatusCode::CREATED
@@ -54,6 +44,23 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         StatusCode::OK
     };
     Ok(respond(&call, status, queue).await)
+}
+
+pub(super) async fn new_queue(
+    call: &Call,
+    name: &str,
+    body: &wire::QueueSettings,
+) -> Result<NewQueue, ApiError> {
+    let queue_type = body.kind.map(queue_type).unwrap_or_default();
+    let new = NewQueue {
+        project: call.caller().project().to_owned(),
+        name: name.to_owned(),
+        queue_type,
+        settings: patch(call, body, queue_type, None).await?,
+        ..NewQueue::default()
+    };
+    controls::check(call, &new.settings, queue_type, None).await?;
+    Ok(new)
 }
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -90,6 +97,11 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
         .is_some_and(|kind| queue_type(kind) != current.queue_type)
     {
         return Err(ApiError::bad_request("type cannot be changed"));
+    }
+    if body.for_jobs == Some(true) {
+        return Err(ApiError::bad_request(
+            "forJobs is only for a new queue; give the settings to change",
+        ));
     }
     let patch = patch(&call, &body, current.queue_type, Some(&current)).await?;
     controls::check(&call, &patch, current.queue_type, Some(&current)).await?;

@@ -148,7 +148,7 @@ async fn authorize(call: &Call, id: JobRef) -> Result<(), ApiError> {
     Ok(())
 }
 
-async fn read(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
+pub(super) async fn read(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
     let (caller, stop) = (call.caller(), Box::pin(call.gateway.closing()));
     let status = call
         .messages()

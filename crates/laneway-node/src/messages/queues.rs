@@ -192,3 +192,19 @@ impl Messages {
         })
     }
 }
+
+impl Error {
+    /// Adds the command that creates `queue`, if this error only says that it is missing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn advise_creation(mut self, queue: &QueueRef, is_for_jobs: bool) -> Self {
+        if let QueueKey::Name(name) = &queue.key
+            && self == Self::from(AdminError::QueueNotFound)
+            && validate::queue_name(name).is_ok()
+        {
+            let flag = if is_for_jobs { " --for-jobs" } else { "" };
+            self.message += &format!("; create it with: laneway ctl queue create {name}{flag}");
+        }
+        self
+    }
+}

@@ -3,6 +3,7 @@
 mod actions;
 mod delete;
 mod list;
+mod send;
 
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,8 @@ const LONG_POLL: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum JobCommand {
+    /// Send a named job, and print its id. It creates a missing queue if the key may.
+    Send(Box<send::SendArgs>),
     /// List jobs, newest first.
     List(ListArgs),
     /// Count the jobs that match a filter.
@@ -136,12 +139,13 @@ impl JobCommand {
         match self {
             Self::Cancel { many, .. } | Self::RunNow(many) | Self::Replay(many) => !many.dry_run,
             Self::Delete { filter, .. } => !filter.dry_run,
-            other => matches!(other, Self::Wake { .. }),
+            other => matches!(other, Self::Wake { .. } | Self::Send(_)),
         }
     }
 
     pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         let job = match self {
+            Self::Send(args) => return args.run(client, json).await,
             Self::Get { id } => client.job(id, Duration::ZERO).await?,
             Self::Cancel { id: Some(id), .. } => client.cancel_job(id).await?,
             Self::Cancel { many, .. } => return many.run(JobAction::Cancel, client, json, yes).await,

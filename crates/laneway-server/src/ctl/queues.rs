@@ -25,7 +25,7 @@ use self::lookup::{AnyQueue, Kind, reject_lane_queue};
 pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue, require_lanes};
 use self::messages::MessageCommand;
 use self::redrive::RedriveCommand;
-pub(super) use self::send::{Bodies, attribute};
+pub(super) use self::send::{Bodies, Due, attribute};
 use self::settings::Settings;
 use self::subscriptions::SubscriptionCommand;
 use super::shown;
@@ -50,6 +50,7 @@ pub(super) enum QueueCommand {
     Delete(AnyQueue),
     /// Create a queue of either kind.
     #[command(after_help = "Examples:
+  laneway ctl queue create images --for-jobs
   laneway ctl queue create jobs --dlq jobs-dead --max-receives 5
   laneway ctl queue create orders --kind lane --lease-time 30s --retry-delay 1s --lease-expiry-limit 3")]
     Create {
@@ -62,6 +63,10 @@ pub(super) enum QueueCommand {
         /// Message queue: standard (the default) or fifo.
         #[arg(long = "type", value_name = "TYPE")]
         queue_type: Option<QueueType>,
+        /// Message queue: use the defaults for jobs, which are ten attempts with a backoff, 14 days of
+        /// retention, and the dead-letter queue NAME-dead.
+        #[arg(long)]
+        for_jobs: bool,
         #[command(flatten)]
         settings: Box<Settings>,
     },
@@ -203,17 +208,20 @@ impl QueueCommand {
                 name,
                 kind,
                 queue_type,
+                for_jobs,
                 settings,
             } => {
                 if kind.map_or_else(|| settings.implies_lanes(), |kind| matches!(kind, Kind::Lane)) {
                     ensure!(queue_type.is_none(), Exit::Usage("--type is for message queues"));
+                    ensure!(!for_jobs, Exit::Usage("--for-jobs is for message queues"));
                     return lanes::configure(client, name, settings, json).await;
                 }
                 let mut request = settings.spec(None)?;
                 request.name = Some(name.clone());
                 request.kind = *queue_type;
+                request.for_jobs = for_jobs.then_some(true);
                 let queue = client.declare_message_queue(&request).await?;
-                if kind.is_none() && queue_type.is_none() {
+                if kind.is_none() && queue_type.is_none() && !for_jobs {
                     note(&format!(
                         "{} is a message queue, for queue send and queue receive; push and pop need one created with --kind lane",
                         queue.name

@@ -44,6 +44,12 @@ pub struct QueueSettings {
     /// Default `standard`; immutable.
     #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<QueueType>,
+    /// Only on creation: gives the settings that are left out the defaults for jobs. Those are 14 days of
+    /// `retention` and `deadLetterOnRetention`. Without `redrive`, they are also 10 attempts, exponential
+    /// backoff and the dead-letter queue `<name>-dead`, which is created too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub for_jobs: Option<bool>,
     /// Seconds that a received message stays hidden, 0 to 43200. Default 30.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]

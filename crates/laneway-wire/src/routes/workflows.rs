@@ -5,8 +5,8 @@ use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, MatchedJobs, WakeRequest,
-    Workflow, WorkflowPage, WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, MatchedJobs, SendJobRequest,
+    SendJobResponse, WakeRequest, Workflow, WorkflowPage, WorkflowRequest,
 };
 
 const WAIT: Parameter = (
@@ -68,6 +68,9 @@ const DELETION: &[Parameter] = &[
 #[doc(hidden)]
 #[macro_export]
 macro_rules! workflows_routes { ($expand:ident) => { $expand! {
+    post "/v1/queues/{id}/jobs" => workflows::send::send, Send, "jobs",
+        doc("Send a named job, and optionally wait for its end; creates a missing queue if the key may; 200 for a duplicate")
+            .body::<SendJobRequest>().created_or_existing::<SendJobResponse>();
     get "/v1/jobs" => workflows::list::jobs, Peek, "jobs",
         doc("List jobs, newest first, without their values").query(JOB_LISTING).json::<JobPage>();
     get "/v1/job-count" => workflows::actions::count, Peek, "jobs",

@@ -70,7 +70,9 @@ fn classify(method: &str, path: &str) -> Option<(RequestKind, Option<String>)> {
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let (kind, queue) = match (method, &segments[..]) {
         ("POST", ["api", "v1", "push"] | ["v1", "workflows", ..]) => (Send, None),
-        ("POST", ["v1", "queues" | "topics", queue, "messages"]) => (Send, Some(queue)),
+        ("POST", ["v1", "queues" | "topics", queue, "messages"] | ["v1", "queues", queue, "jobs"]) => {
+            (Send, Some(queue))
+        }
         ("GET" | "POST", ["api", "v1", "pop", "queue", queue, ..] | ["v1", "queues", queue, "receive"]) => {
             (Receive, Some(queue))
         }

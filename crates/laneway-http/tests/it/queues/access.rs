@@ -48,6 +48,7 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         let is_message = operation.path.ends_with("{message}");
         let body = match path.rsplit('/').next().unwrap() {
             "messages" if operation.method == "post" => batch.clone(),
+            "jobs" => json!({"name": "n"}),
             "start" | "ack" | "nack" | "release" | "dead-letter" => json!({"receipts": ["r"]}),
             _ if path.contains("/groups/") => json!({"groupId": "g"}),
             "sleep" => json!({"receipts": [{"receipt": "r", "delay": 1}]}),
@@ -71,7 +72,11 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         };
         call(producer)
             .await
-            .expect(if body == batch { 201 } else { refused });
+            .expect(if body == batch || path.ends_with("/jobs") {
+                201
+            } else {
+                refused
+            });
     }
 
     let policy = json!({"redrive": {"deadLetterQueue": id, "maxReceiveCount": 1}});

@@ -7,6 +7,7 @@ mod log;
 mod named;
 mod operations;
 mod prefetch;
+mod send;
 mod sleep;
 mod start;
 mod tenants;

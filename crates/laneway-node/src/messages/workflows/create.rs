@@ -263,7 +263,8 @@ impl Messages {
     }
 
     async fn queue_of(&self, job: &StepJob) -> Result<Arc<Queue>, Error> {
-        let queue = self.resolve(&job.queue).await?;
+        let queue = self.resolve(&job.queue).await;
+        let queue = queue.map_err(|error| error.advise_creation(&job.queue, true))?;
         if self.check_member(&queue, job).is_ok() {
             return Ok(queue);
         }

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Result, anyhow, bail};
 use laneway_client::wire::controls::LaneControlsPatch;
 use laneway_client::wire::input::is_alias;
-use laneway_client::wire::queues::{QueueSettings, Rate, SubscriptionSpec};
+use laneway_client::wire::queues::{QueueSettings, Rate, SubscriptionSpec, job_defaults};
 use laneway_client::wire::schedules::ScheduleSpec;
 use laneway_client::wire::topics::{TopicRequest, TopicSubscriptionRequest};
 use laneway_client::wire::{Object, QueueOptionsPatch};
@@ -206,6 +206,40 @@ impl Definitions {
                 );
             };
             self.add_list(kind, "", list, &[name])?;
+        }
+        let queues = self.resources.keys().filter(|key| key.kind == Kind::Queue);
+        for key in Vec::from_iter(queues.cloned()) {
+            self.expand_for_jobs(&key)
+                .map_err(|message| self.error(&key, &message))?;
+        }
+        Ok(())
+    }
+
+    /// Replaces `forJobs` with the settings and the dead-letter queue that it stands for, so that a dry run
+    /// shows them and `--prune` keeps that queue.
+    fn expand_for_jobs(&mut self, key: &Key) -> Result<(), String> {
+        let Some(Definition { fields, path, .. }) = self.resources.get_mut(key) else {
+            return Ok(());
+        };
+        if fields.remove("forJobs") != Some(Value::Bool(true)) {
+            return Ok(());
+        }
+        let mut given = fields.clone();
+        given.remove(group_limits::FIELD);
+        let mut settings = serde_json::from_value(given.into()).map_err(|error| error.to_string())?;
+        job_defaults::check_name(&key.name, &settings)?;
+        let dead = job_defaults::fill(&key.name, &mut settings, true);
+        for (name, value) in fields_of(&settings) {
+            fields.entry(name).or_insert(value);
+        }
+        if let Some(dead) = dead {
+            let definition = Definition {
+                fields: fields_of(&dead),
+                secrets: Secrets::take(&mut Fields::new())?,
+                path: path.clone(),
+            };
+            let key = Key::top_level(Kind::Queue, &job_defaults::dead_letter_queue(&key.name));
+            self.resources.entry(key).or_insert(definition);
         }
         Ok(())
     }

@@ -52,10 +52,10 @@ pub(crate) struct SendArgs {
 pub(crate) struct Due {
     /// Deliver after this time, up to 366d.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
-    pub(super) delay: Option<u32>,
+    pub(crate) delay: Option<u32>,
     /// Deliver at this time, such as 2027-08-01T10:00:00Z.
     #[arg(long, value_name = "TIME", visible_alias = "at")]
-    pub(super) deliver_at: Option<String>,
+    pub(crate) deliver_at: Option<String>,
 }
 
 /// What a send to a queue and a publish to a topic share.
