@@ -10,6 +10,7 @@ use laneway_wire::workflows::Job;
 use serde::de::DeserializeOwned;
 
 use crate::path::{push_given, push_query, push_segment};
+use crate::worker::Recall;
 use crate::{Client, ClientError};
 
 pub(crate) const QUEUES: &str = "/v1/queues";
@@ -75,6 +76,9 @@ impl MessageQueue {
 
     /// Changes the given settings, and keeps the others.
     pub async fn configure(&self, changes: &QueueSettings) -> Result<QueueInfo, ClientError> {
+        if changes.paused == Some(true) {
+            self.recall_prefetched_jobs().await;
+        }
         self.client.patch(&self.path, changes).await
     }
 
@@ -85,6 +89,7 @@ impl MessageQueue {
 
     /// Deletes all messages and keeps the queue.
     pub async fn purge(&self) -> Result<PurgeResponse, ClientError> {
+        self.recall_prefetched_jobs().await;
         self.client
             .post(&self.path(&["purge"]), &serde_json::Map::new())
             .await
@@ -92,6 +97,7 @@ impl MessageQueue {
 
     /// Deletes the messages that wait only for a consumer, or also the delayed ones.
     pub async fn purge_waiting(&self, include_delayed: bool) -> Result<PurgeResponse, ClientError> {
+        self.recall_prefetched_jobs().await;
         let path = format!(
             "{}/purge?onlyWaiting=true&includeDelayed={include_delayed}",
             self.path
@@ -104,6 +110,11 @@ impl MessageQueue {
         let mut path = self.path(&["unique-job"]);
         push_given(&mut path, [("uniqueKey", Some(key)), ("groupId", group)]);
         self.client.get(&path).await
+    }
+
+    async fn recall_prefetched_jobs(&self) {
+        let is_this = |queue: &str| self.client.message_queue(queue).path == self.path;
+        Recall::before_change(|name| is_this(name) || is_this(&format!("name:{name}"))).await;
     }
 
     pub(crate) fn path(&self, segments: &[&str]) -> String {

@@ -7,6 +7,7 @@ mod batch;
 mod concurrency;
 mod confirm;
 mod details;
+mod fate;
 mod identity;
 mod job;
 mod log;
@@ -44,6 +45,7 @@ pub(crate) use details::SOURCES_MAX;
 pub use job::Job;
 pub use message::{Failure, Message};
 pub use named::JobWorker;
+pub(crate) use prefetch::Recall;
 pub use recording::{Commit, RecordedSend, Recording};
 pub(crate) use suspects::Gate;
 pub use transaction::Transaction;
@@ -77,6 +79,7 @@ pub struct Worker {
     receive_headers: Vec<(&'static str, String)>,
     may_prefetch_jobs: bool,
     can_dead_letter: bool,
+    runs_named_jobs: bool,
     /// The queue is known to limit its messages in flight.
     limits_in_flight: bool,
     lost_receives: Arc<LostReceives>,
@@ -103,6 +106,7 @@ impl Queue {
             receive_headers: Vec::new(),
             may_prefetch_jobs: false,
             can_dead_letter: false,
+            runs_named_jobs: false,
             limits_in_flight: false,
             lost_receives: Arc::default(),
             identity: None,

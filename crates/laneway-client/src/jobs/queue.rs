@@ -2,20 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use laneway_wire::Given;
-use laneway_wire::queues::{Backoff, QueueInfo, QueueSettings, RedrivePolicy, RetryPolicy};
+use laneway_wire::queues::{QueueInfo, QueueSettings, job_defaults};
 use tokio::time::Instant;
 
 use crate::failover::RETRY_TIMEOUT;
 use crate::{Client, Cluster, LanewayError, Queue};
-
-const ATTEMPTS_MAX: u32 = 10;
-pub(crate) const RETRY_DEFAULT: RetryPolicy = RetryPolicy {
-    delay: Some(1),
-    backoff: Some(Backoff::Exponential),
-    max_delay: Some(3600),
-};
-const RETENTION_SECONDS: u32 = 14 * 24 * 3600;
 
 impl Queue {
     /// Creates this message queue, or changes the given settings of an existing one. It ignores their `name`.
@@ -36,6 +27,7 @@ impl Queue {
         }
         let mut settings = settings.clone();
         settings.name = None;
+        settings.for_jobs = None;
         let (name, settings) = (&format!("name:{}", self.name), &settings);
         let change = |client: Client| async move { client.message_queue(name).configure(settings).await };
         match self.cluster.retry(None, deadline, change).await {
@@ -69,31 +61,19 @@ impl Queue {
         self.cluster.retry(None, deadline, read).await
     }
 
-    /// Returns `None` if the queue exists with other settings.
+    /// Returns `None` if the queue exists with other settings. It sends no `forJobs`, which brokers before
+    /// 0.9 reject.
     async fn create_with_defaults(
         &self,
         mut queue: QueueSettings,
         deadline: Option<Instant>,
     ) -> Result<Option<QueueInfo>, LanewayError> {
         queue.name = Some(self.name.to_string());
-        queue.retention.get_or_insert(RETENTION_SECONDS);
-        if queue.redrive.is_absent() {
-            let mut dead = QueueSettings::default();
-            dead.name = Some(format!("{}-dead", self.name));
-            dead.kind = queue.kind;
-            dead.retention = Some(RETENTION_SECONDS);
+        let chosen = queue.dead_letter_on_retention;
+        if let Some(dead) = job_defaults::fill(&self.name, &mut queue, true) {
             self.declare(&dead, deadline).await?;
-            queue.redrive = Given::Value(RedrivePolicy {
-                dead_letter_queue: format!("name:{}-dead", self.name),
-                max_receive_count: ATTEMPTS_MAX,
-            });
-            if queue.retry.is_absent() {
-                queue.retry = Given::Value(RETRY_DEFAULT);
-            }
         }
-        let is_chosen = queue.dead_letter_on_retention.is_some() || queue.dead_letter_on_expiry.is_some();
-        if !is_chosen && matches!(queue.redrive, Given::Value(_)) {
-            queue.dead_letter_on_retention = Some(true);
+        if queue.dead_letter_on_retention != chosen {
             match self.declare(&queue, deadline).await {
                 // The setting needs feature level 7.
                 Err(error) if matches!(error.status(), Some(400 | 409)) => {

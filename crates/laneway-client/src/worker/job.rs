@@ -60,6 +60,12 @@ impl Job {
         self.record()?.step.as_deref()
     }
 
+    /// Its tenant or FIFO group. Pass it to [`NewMessage::lane`](crate::NewMessage::lane), so that a follow-up
+    /// job obeys the same pause and limits.
+    pub fn group(&self) -> Option<&str> {
+        self.0.lane()
+    }
+
     /// Its message, with the attempt and the attributes. A transaction that acknowledges it stores no result.
     pub fn message(&self) -> &Message {
         &self.0

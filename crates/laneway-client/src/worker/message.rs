@@ -138,7 +138,7 @@ impl Message {
         self.content.attempt
     }
 
-    /// The attributes. A lane's messages have none.
+    /// The attributes. In a lane queue, these are the message's headers and its `traceparent`.
     pub fn attributes(&self) -> &Attributes {
         &self.content.attributes
     }

@@ -138,6 +138,7 @@ impl JobWorker {
             worker.limits_in_flight = limits.max_in_flight.or(per_key).is_some();
         }
         worker.can_dead_letter = can_dead_letter;
+        worker.runs_named_jobs = true;
         // The broker's hints allow prefetching here, but a crash would use up the limited attempts.
         if !can_dead_letter && !std::mem::take(&mut worker.attempt_limits).is_empty() {
             worker.prefetch.get_or_insert(0);
@@ -154,7 +155,7 @@ impl JobWorker {
                 None => fail(Failure::Error(format!("{UNKNOWN_JOB}{name:?}"))),
             };
             handling.map_err(move |failure| match failure {
-                // The broker would deliver it again at once.
+                // It will be retried, and middleware sees it as such.
                 Failure::DeadLetter(reason) if !can_dead_letter => Failure::Error(reason),
                 failure => failure,
             })

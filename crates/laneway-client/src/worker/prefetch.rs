@@ -1,10 +1,16 @@
-//! How many messages to ask for, from the broker's hints and the measured time of the handler.
+//! How many messages to ask for, from the broker's hints and the measured time of the handler, and when
+//! to give them back early.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_wire::queues::WorkerHints;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
+use super::Worker;
 use super::planner::{Load, Request};
+use super::suspects::Guard;
 
 /// A handler is given at most this much work in advance. It is short, because an urgent message may arrive.
 const HORIZON: Duration = Duration::from_millis(25);
@@ -24,6 +30,14 @@ const DEPTH_MAX: usize = 1_000;
 /// A worker that holds this much receives no more.
 pub(super) const MESSAGES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
+
+/// How long a pause or purge waits for the release of prefetched jobs.
+const RECALL_WAIT_MAX: Duration = Duration::from_secs(2);
+
+tokio::task_local! {
+    /// That of the worker whose job is running.
+    pub(super) static RECALL: Option<Arc<Recall>>;
+}
 
 /// What a run held, and how long its handlers took.
 #[derive(Clone, Copy, Debug, Default)]
@@ -210,5 +224,49 @@ impl Prefetch {
             // The run never got a handler, so the measurements were too optimistic.
             self.handled = 0;
         }
+    }
+}
+
+/// Lets a worker's only handler send the prefetched jobs back before it pauses or purges their queue. They are
+/// in flight, so they would start all the same.
+pub(crate) struct Recall {
+    worker: Arc<Worker>,
+    /// Set until the handler ends. Meanwhile the worker receives nothing, and releases what waits.
+    pub(super) is_on: watch::Sender<bool>,
+    /// Counts the receives and runs that may hold a waiting job.
+    holders: watch::Sender<()>,
+}
+
+impl Recall {
+    /// `None` for plain messages, and for a prefetch that the user has chosen.
+    pub(super) fn new(worker: &Arc<Worker>) -> Option<Arc<Self>> {
+        (worker.runs_named_jobs && worker.prefetch.is_none()).then(|| {
+            Arc::new(Self {
+                worker: Arc::clone(worker),
+                is_on: watch::Sender::new(false),
+                holders: watch::Sender::new(()),
+            })
+        })
+    }
+
+    /// Does nothing unless the caller is a job, and `is_target` accepts the name of its queue.
+    pub(crate) async fn before_change(is_target: impl Fn(&str) -> bool) {
+        if let Ok(Some(recall)) = RECALL.try_with(Option::clone)
+            && recall.worker.concurrency.get() == 1
+            && is_target(&recall.worker.queue.name)
+        {
+            recall.is_on.send_replace(true);
+            drop(timeout(RECALL_WAIT_MAX, recall.holders.closed()).await);
+        }
+    }
+
+    /// Makes a recall wait until the guard is dropped.
+    pub(super) fn hold(&self) -> Guard {
+        self.holders.subscribe()
+    }
+
+    /// Returns whether it was on.
+    pub(super) fn end(&self) -> bool {
+        self.is_on.send_if_modified(std::mem::take)
     }
 }

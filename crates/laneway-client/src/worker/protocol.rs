@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use laneway_wire::limits::LANES_PER_POP_MAX;
 use laneway_wire::queues::{
-    Deliveries, Delivery, DeliveryLog, JobAck, JobReceiveRequest, ProgressChange, SettleResponse,
+    Attributes, Deliveries, Delivery, DeliveryLog, JobAck, JobReceiveRequest, ProgressChange, SettleResponse,
     SettleResult, WorkerHints,
 };
 use laneway_wire::{AckBatchRequest, AckItem, AckResult, AckStatus, Text};
@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::details::Details;
+use super::fate::Settlement;
 use super::log::{Entry, Log, line_bytes, may_refuse_logs};
 use super::message::{Content, Lease};
-use super::retries::RETRY_REASON;
 use super::split::in_parts;
-use super::{Failure, SECONDS_MAX, Worker};
+use super::{SECONDS_MAX, Worker};
 use crate::failover::unique_id;
 use crate::handle::{Kind, whole_seconds};
 use crate::{Client, LanewayError, Pop};
@@ -124,11 +124,17 @@ impl Worker {
         for message in popped.messages {
             let run = self.run_of(&mut runs, Some(message.partition), popped.hints);
             (run.lease.lane_id, run.lease.id) = (message.partition_id, message.lease_id);
+            let mut attributes = message.headers.unwrap_or_default();
+            attributes.extend(
+                message
+                    .traceparent
+                    .map(|parent| ("traceparent".to_owned(), parent)),
+            );
             let content = Content {
                 id: message.id,
                 body: message.data.into(),
                 attempt: message.delivery_attempt,
-                attributes: Default::default(),
+                attributes,
                 job: None,
             };
             run.add(message.transaction_id, content);
@@ -214,13 +220,13 @@ impl Worker {
         client: Client,
         lease: &Lease,
         index: usize,
-        failure: Option<(&Failure, Option<&Details>)>,
+        failure: Option<(&Settlement, Option<&Details>)>,
         delay: Option<Duration>,
     ) -> Result<(), LanewayError> {
         let rest = index + usize::from(failure.is_some());
         if self.queue.kind == Kind::Lane {
             let failed = failure.map(|(failure, _)| {
-                let is_rejected = matches!(failure, Failure::DeadLetter(_));
+                let is_rejected = matches!(failure, Settlement::DeadLetter(_));
                 let status = if is_rejected {
                     AckStatus::DeadLetter
                 } else {
@@ -254,14 +260,14 @@ impl Worker {
             return Ok(());
         };
         let mut item = item_of(&lease.receipts[index], lease.reports.log(index));
-        if let Failure::Sleep(delay) = failure {
+        if let Settlement::Sleep(delay) = failure {
             return Box::pin(self.sleep(&client, item, *delay)).await;
         }
         item["error"] = reason(failure).into();
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).min(SECONDS_MAX).into();
         }
-        let verb = if matches!(failure, Failure::DeadLetter(_)) {
+        let verb = if matches!(failure, Settlement::DeadLetter(_)) {
             "dead-letter"
         } else {
             "nack"
@@ -562,6 +568,8 @@ struct PoppedMessage {
     partition_id: String,
     lease_id: String,
     delivery_attempt: u32,
+    headers: Option<Attributes>,
+    traceparent: Option<String>,
 }
 
 fn lane_ack(lease: &Lease, index: usize, status: AckStatus) -> AckItem<'_> {
@@ -637,12 +645,10 @@ fn all_decided(verdicts: impl IntoIterator<Item = Verdict>) -> Result<(), Lanewa
     errors.find(LanewayError::is_transient).map_or(Ok(()), Err)
 }
 
-fn reason(failure: &Failure) -> &str {
-    match failure {
-        Failure::Error(text) | Failure::DeadLetter(text) => {
-            &text[..text.floor_char_boundary(REASON_BYTES_MAX)]
-        }
-        Failure::RetryAfter(_) | Failure::Postpone(_) => RETRY_REASON,
-        Failure::Sleep(_) => "cannot sleep: only a job of a standard queue can",
-    }
+/// Only a lane's sleep fails without an error of its own.
+fn reason(failure: &Settlement) -> &str {
+    let text = failure
+        .error()
+        .unwrap_or("cannot sleep: only a job of a standard queue can");
+    &text[..text.floor_char_boundary(REASON_BYTES_MAX)]
 }

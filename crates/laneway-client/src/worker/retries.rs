@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use laneway_wire::queues::{ReceivedJob, job_defaults};
 use tokio::time::Instant;
 
 use super::message::{Content, Lease};
@@ -10,9 +11,7 @@ use super::{Failure, SECONDS_MAX, Worker};
 use crate::failover::jittered;
 use crate::handle::Kind;
 use crate::jobs::named::NAME_ATTRIBUTE;
-use crate::jobs::queue::RETRY_DEFAULT;
 
-pub(super) const RETRY_REASON: &str = "the handler asked for a retry";
 pub(super) const UNKNOWN_JOB: &str = "unknown job ";
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -32,38 +31,34 @@ pub(super) struct Retries {
     /// The limit that the worker declares and enforces, if the job was sent without one.
     declared_limit: Option<u32>,
     /// The broker applies the job's own backoff.
-    has_backoff: bool,
+    pub(super) has_backoff: bool,
     pub(super) needs_confirmation: bool,
 }
 
 impl Content {
     pub(super) fn retries(&self, worker: &Worker) -> Retries {
-        let sent_limit = self.job.as_ref().and_then(|job| job.max_attempts);
-        let name = self
-            .attributes
-            .get(NAME_ATTRIBUTE)
-            .filter(|_| sent_limit.is_none());
-        let unstarted = self.job.as_ref().and_then(|job| job.unstarted);
-        Retries {
-            starts: self.attempt.saturating_sub(unstarted.unwrap_or(0)),
-            attempt: self.attempt,
-            sent_limit,
-            declared_limit: name.and_then(|name| worker.attempt_limits.get(name)).copied(),
-            has_backoff: self.job.as_ref().is_some_and(|job| job.has_backoff),
-            needs_confirmation: self.job.as_ref().is_some_and(|job| job.confirm_start),
-        }
+        let name = self.attributes.get(NAME_ATTRIBUTE);
+        let declared_limit = name.and_then(|name| worker.attempt_limits.get(name));
+        Retries::new(self.attempt, self.job.as_deref(), declared_limit.copied())
     }
 }
 
 impl Retries {
-    /// Turns the failure of the last attempt that the worker allows into a dead letter.
-    pub(super) fn enforce(self, failure: Failure) -> Failure {
-        match failure {
-            _ if self.declared_limit.is_none_or(|limit| self.starts < limit) => failure,
-            Failure::Error(text) => Failure::DeadLetter(text),
-            Failure::RetryAfter(_) => Failure::DeadLetter(RETRY_REASON.to_owned()),
-            failure => failure,
+    pub(super) fn new(attempt: u32, job: Option<&ReceivedJob>, declared_limit: Option<u32>) -> Self {
+        let sent_limit = job.and_then(|job| job.max_attempts);
+        Self {
+            starts: attempt.saturating_sub(job.and_then(|job| job.unstarted).unwrap_or(0)),
+            attempt,
+            sent_limit,
+            declared_limit: declared_limit.filter(|_| sent_limit.is_none()),
+            has_backoff: job.is_some_and(|job| job.has_backoff),
+            needs_confirmation: job.is_some_and(|job| job.confirm_start),
         }
+    }
+
+    /// Whether it is the last attempt by a limit that only the worker enforces.
+    pub(super) fn is_last_declared(self) -> bool {
+        self.declared_limit.is_some_and(|limit| self.starts >= limit)
     }
 
     /// The failure of a job that must not run again, because its last attempt ended without a report.
@@ -94,8 +89,7 @@ impl Shared {
         let replaces_default = worker.retry_delay.is_some()
             && worker.queue.kind == Kind::Message
             && !error.starts_with(UNKNOWN_JOB);
-        let applies = !retries.has_backoff
-            && (lease.hints.needs_backoff || replaces_default && self.has_default_policy().await);
+        let applies = lease.hints.needs_backoff || replaces_default && self.has_default_policy().await;
         applies.then(|| backoff(worker.first_retry_delay(), retries.attempt))
     }
 
@@ -104,7 +98,7 @@ impl Shared {
         if cached.is_none_or(|(_, read_at)| read_at.elapsed() > POLICY_AGE_MAX) {
             let deadline = Instant::now() + POLICY_RETRIES;
             let info = Box::pin(self.worker.queue.describe(Some(deadline))).await;
-            let is_default = info.is_ok_and(|info| info.retry == Some(RETRY_DEFAULT));
+            let is_default = info.is_ok_and(|info| info.retry == Some(job_defaults::RETRY));
             *cached = Some((is_default, Instant::now()));
         }
         matches!(*cached, Some((true, _)))

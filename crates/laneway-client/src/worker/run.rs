@@ -16,8 +16,9 @@ use super::batch::{Offers, Outcome};
 use super::concurrency::{Slot, Slots, Turn};
 use super::confirm::Confirmation;
 use super::details::Details;
+use super::fate::{Attempt, Delay, Ending, Settlement};
 use super::message::{Content, Lease};
-use super::prefetch::{JOB_WAIT_MAX, Usage};
+use super::prefetch::{JOB_WAIT_MAX, RECALL, Recall, Usage};
 use super::protocol::{Ack, Run};
 use super::retries::Retries;
 use super::suspects::{Admission, Guard, Isolation};
@@ -37,8 +38,6 @@ const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long an ack, or an outcome after the shutdown timeout, waits for the job's last progress. A low disk
 /// refuses progress, and still takes these.
 const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(2);
-
-const POSTPONE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) type Handler = Box<dyn Fn(Message) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
 
@@ -70,6 +69,7 @@ pub(super) struct Shared {
     pub(super) worker: Arc<Worker>,
     pub(super) handling: Handling,
     pub(super) slots: Arc<Slots>,
+    pub(super) recall: Option<Arc<Recall>>,
     /// Counts the calls of the handler that have ended.
     pub(super) finished: AtomicUsize,
     pub(super) phase: watch::Sender<Phase>,
@@ -124,6 +124,7 @@ impl Shared {
                 acks: Vec::new(),
                 details: None,
                 _protection: None,
+                waiting: self.recall.as_ref().map(|recall| recall.hold()),
                 release_delay: None,
             };
             leases.push(Arc::clone(&runner.lease));
@@ -131,7 +132,8 @@ impl Shared {
                 Handling::Each(handler) => {
                     let (admission, protection) = admissions.next().expect("one for each run");
                     runner._protection = protection;
-                    tasks.spawn(runner.run(Arc::clone(handler), run.messages, admission))
+                    let run = runner.run(Arc::clone(handler), run.messages, admission);
+                    tasks.spawn(RECALL.scope(self.recall.clone(), run))
                 }
                 Handling::Batches(offers) => {
                     tasks.spawn(runner.run_in_batches(offers.clone(), run.messages, received))
@@ -231,6 +233,13 @@ impl Shared {
         Err(Failure::Error(format!("the handler timed out after {limit:?}")))
     }
 
+    async fn is_recalled(&self) {
+        match &self.recall {
+            Some(recall) => drop(recall.is_on.subscribe().wait_for(|is_on| *is_on).await),
+            None => std::future::pending().await,
+        }
+    }
+
     pub(super) async fn reaches(&self, phase: Phase) {
         // The sender is in `self`, so this cannot fail.
         drop(self.phase.subscribe().wait_for(|now| *now >= phase).await);
@@ -255,6 +264,8 @@ struct Runner {
     /// Of the failure that ended the run.
     details: Option<Details>,
     _protection: Option<Guard>,
+    /// Held until its handler starts, or else until it is released.
+    waiting: Option<Guard>,
     /// Set if the gate for suspects has turned it away.
     release_delay: Option<Duration>,
 }
@@ -294,7 +305,7 @@ impl Runner {
         handler: &Arc<Handler>,
         messages: Vec<Content>,
         mut isolation: Isolation,
-    ) -> Option<Failure> {
+    ) -> Option<Settlement> {
         let shared = Arc::clone(&self.shared);
         let turn = shared.slots.queue();
         tokio::select! {
@@ -341,7 +352,7 @@ impl Runner {
                 if let Some((failure, details)) = failure {
                     self.retries = retries[self.handled];
                     self.details = details;
-                    break Some(failure);
+                    break Some(self.decide(Ending::Failed(failure), false));
                 }
                 if rest.first().is_none_or(|next| next.index > self.handled) {
                     break None;
@@ -362,7 +373,7 @@ impl Runner {
         }
     }
 
-    async fn settle(&mut self, failure: Option<Failure>) -> Result<(), LanewayError> {
+    async fn settle(&mut self, failure: Option<Settlement>) -> Result<(), LanewayError> {
         let mut ended = Some(self.usage);
         if self.owes_progress() {
             // Only the ack waits, and the handler is free for the next job.
@@ -402,6 +413,7 @@ impl Runner {
             // A handler that blocks the runtime also delays the timer.
             slot = turn => (!self.is_prefetched_job || Instant::now() < self.give_up_at).then_some(slot),
             () = self.shared.reaches(Phase::Stopping) => None,
+            () = self.shared.is_recalled() => None,
             () = self.has_waited_too_long() => None,
         }
     }
@@ -420,7 +432,8 @@ impl Runner {
     }
 
     /// Stops at the first message that fails, is cancelled or must not start.
-    async fn handle_all(&mut self, handler: &Arc<Handler>, messages: Vec<Content>) -> Option<Failure> {
+    async fn handle_all(&mut self, handler: &Arc<Handler>, messages: Vec<Content>) -> Option<Settlement> {
+        self.waiting = None;
         let (shared, lease, started) = (Arc::clone(&self.shared), Arc::clone(&self.lease), Instant::now());
         let mut lost = lease.lost.subscribe();
         let mut ack_due = pin!(sleep_until(started + ACK_INTERVAL));
@@ -437,7 +450,7 @@ impl Runner {
             }
             self.retries = content.retries(&shared.worker);
             if let Some(failure) = self.retries.exhausted() {
-                return Some(failure);
+                return Some(self.decide(Ending::Failed(failure), false));
             }
             lease.reports.values().confirmation =
                 self.retries.needs_confirmation.then_some(Confirmation::Pending);
@@ -469,19 +482,12 @@ impl Runner {
             (self.usage.handled, self.usage.busy) = (self.usage.handled + 1, started.elapsed());
             shared.finished.fetch_add(1, Relaxed);
             lease.in_transaction.store(false, SeqCst);
-            let is_cancelled = result.is_none();
-            match result {
-                _ if lease.committed.load(SeqCst) > index => self.skip_ack(index),
-                Some(Ok(())) => {}
-                Some(Err((failure, details))) => {
-                    self.details = details;
-                    return Some(self.retries.enforce(failure));
-                }
-                None => return self.interrupt(),
+            let has_recalled = shared.recall.as_ref().is_some_and(|recall| recall.end());
+            let is_last = result.is_none() || has_recalled;
+            if let Some(failure) = self.conclude(index, result) {
+                return Some(failure);
             }
-            self.handled = index + 1;
-            lease.handled.store(self.handled, SeqCst);
-            if is_cancelled {
+            if is_last {
                 break;
             }
         }
@@ -498,17 +504,50 @@ impl Runner {
             && !content.job.as_ref().is_some_and(|job| job.unique)
     }
 
-    /// Gives up a cancelled handler's message. That uses no attempt, unless the job must not run twice.
-    fn interrupt(&self) -> Option<Failure> {
-        let (queue, lease) = (&self.shared.worker.queue, &self.lease);
-        tracing::warn!(queue = %queue.name, lane = lease.lane, "handler was cancelled");
-        lease.lose();
-        let reason = match *self.shared.phase.borrow() {
-            Phase::Cancelling => "interrupted by shutdown",
-            _ => "the worker lost its lease",
+    /// Takes a handler's result, or `None` if it was cancelled. Returns any settlement but an ack.
+    fn conclude(
+        &mut self,
+        index: usize,
+        result: Option<Result<(), (Failure, Option<Details>)>>,
+    ) -> Option<Settlement> {
+        let is_committed = self.lease.committed.load(SeqCst) > index;
+        let is_cancelled = result.is_none();
+        let (ending, details) = match result {
+            Some(Ok(())) => (Ending::Returned, None),
+            Some(Err((failure, details))) => (Ending::Failed(failure), details),
+            None if *self.shared.phase.borrow() == Phase::Cancelling => (Ending::Shutdown, None),
+            None => (Ending::LeaseLost, None),
         };
-        let has_started = lease.confirmation() != Some(Confirmation::Pending);
-        (has_started && self.retries.allows_one_attempt()).then(|| Failure::DeadLetter(reason.to_owned()))
+        if is_cancelled && !is_committed {
+            tracing::warn!(queue = %self.shared.worker.queue.name, lane = self.lease.lane, "handler was cancelled");
+            self.lease.lose();
+        }
+        let settlement = self.decide(ending, is_committed);
+        if !matches!(settlement, Settlement::Ack) {
+            self.details = details;
+            return Some(settlement);
+        }
+        if is_committed {
+            self.skip_ack(index);
+        }
+        self.handled = index + 1;
+        self.lease.handled.store(self.handled, SeqCst);
+        None
+    }
+
+    fn decide(&self, ending: Ending, is_committed: bool) -> Settlement {
+        let (worker, lease) = (&self.shared.worker, &self.lease);
+        let attempt = Attempt {
+            retries: self.retries,
+            awaits_start: lease.confirmation() == Some(Confirmation::Pending),
+            is_committed,
+            lacks_dead_letter_queue: worker.runs_named_jobs && !worker.can_dead_letter,
+        };
+        let fate = attempt.fate(ending);
+        if let Some(error) = fate.settlement.error().filter(|_| fate.is_logged) {
+            tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
+        }
+        fate.settlement
     }
 
     /// A transaction has acknowledged this message. Only in a lane does that cover the messages before it.
@@ -534,23 +573,22 @@ impl Runner {
         drop(self.shared.progress.send(Progress { ack, ended, freed }));
     }
 
-    async fn give_back(&self, failure: Option<Failure>) -> Result<(), LanewayError> {
+    async fn give_back(&self, failure: Option<Settlement>) -> Result<(), LanewayError> {
         let (worker, lease) = (&self.shared.worker, &*self.lease);
-        if let Some(Failure::Error(error) | Failure::DeadLetter(error)) = &failure {
-            tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
-        }
         // The next attempt resumes from the last progress.
         tokio::select! {
             () = lease.send_last_progress() => {}
             () = self.shared.reaches(Phase::Cancelling).then(|()| sleep(PROGRESS_WAIT_MAX)) => {}
         }
         let delay = match failure {
-            Some(Failure::RetryAfter(delay)) => Some(delay),
-            Some(Failure::Postpone(delay)) => Some(delay.min(POSTPONE_MAX)),
-            Some(Failure::Error(ref error)) => self.shared.backoff(lease, self.retries, error).await,
-            Some(Failure::DeadLetter(_) | Failure::Sleep(_)) | None => None,
+            Some(Settlement::Release(delay)) => delay,
+            Some(Settlement::Nack(_, Delay::Handler(delay))) => Some(delay),
+            Some(Settlement::Nack(ref error, Delay::Worker)) => {
+                self.shared.backoff(lease, self.retries, error).await
+            }
+            _ => None,
         };
-        let failure = failure.filter(|failure| !matches!(failure, Failure::Postpone(_)));
+        let failure = failure.filter(|failure| !matches!(failure, Settlement::Release(_)));
         // A postponed message stays in flight, and a lane's ack has no delay, so the worker keeps the lease.
         if let Some(delay) = delay.filter(|_| failure.is_none() || worker.queue.kind == Kind::Lane) {
             let mut lost = lease.lost.subscribe();

@@ -17,9 +17,10 @@ use super::batch::Gatherer;
 use super::concurrency::Slots;
 use super::log::may_refuse_logs;
 use super::planner::{LONG_POLL, Load, Planner, Request};
-use super::prefetch::Prefetch;
+use super::prefetch::{Prefetch, Recall};
 use super::protocol::{Ack, Run, Verdict, fit_in_receive};
 use super::run::{Handling, Phase, Progress, Shared};
+use super::suspects::Guard;
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
 
@@ -70,6 +71,8 @@ struct Scheduler {
     shared: Arc<Shared>,
     planner: Planner,
     load: Load,
+    /// Held while a receive is open.
+    receiving: Option<Guard>,
     acks: VecDeque<Ack>,
     report: Report,
     tasks: JoinSet<Result<Event, LanewayError>>,
@@ -146,11 +149,13 @@ impl Scheduler {
         let concurrency = worker.concurrency.get();
         let mut prefetch = Prefetch::new(concurrency, batch_max, worker.prefetch);
         prefetch.batch_size = worker.batch_size;
+        let worker = Arc::new(worker);
         Self {
             planner: Planner::new(prefetch),
             shared: Arc::new(Shared {
                 slots: Slots::new(concurrency),
-                worker: Arc::new(worker),
+                recall: Recall::new(&worker),
+                worker,
                 handling,
                 finished: AtomicUsize::new(0),
                 phase: watch::Sender::new(Phase::Running),
@@ -159,6 +164,7 @@ impl Scheduler {
             }),
             acks: VecDeque::new(),
             load: Load::default(),
+            receiving: None,
             report: Report::Idle,
             tasks: JoinSet::new(),
         }
@@ -252,7 +258,12 @@ impl Scheduler {
     }
 
     fn start_requests(&mut self) {
-        self.load.may_receive = *self.shared.phase.borrow() == Phase::Running && self.tasks.len() < TASKS_MAX;
+        // The guard comes before the check, because the handler may run on another thread.
+        let recall = self.shared.recall.as_ref();
+        self.receiving = recall.map(|recall| recall.hold());
+        self.load.may_receive = *self.shared.phase.borrow() == Phase::Running
+            && self.tasks.len() < TASKS_MAX
+            && recall.is_none_or(|recall| !*recall.is_on.borrow());
         self.load.has_other_site = self.shared.worker.queue.cluster.has_other_site();
         let one_per_group = self.planner.prefetch.wants_one_per_group();
         let may_spread = self.planner.may_spread();
@@ -262,6 +273,15 @@ impl Scheduler {
             // The receive would wait for the request that such results need.
             self.load.acks_go_alone = may_spread && !fit_in_receive(&self.acks.make_contiguous()[next]);
             let Some(request) = self.planner.next(&self.load, Instant::now()) else {
+                // Without a backlog, a long poll waits for a job that has yet to be sent.
+                let may_bring_jobs = |open: &Request| match open {
+                    Request::Receive { .. } => true,
+                    Request::Poll { .. } => self.planner.has_backlog(),
+                    Request::Settle => false,
+                };
+                if !self.load.open.iter().any(may_bring_jobs) {
+                    self.receiving = None;
+                }
                 return self.start_report();
             };
             self.load.open.push(request);

@@ -111,8 +111,8 @@ impl Run {
         let seconds = match jobs.filter_map(|job| job.expiries).max()? {
             0 | 1 => return None,
             _ if self.has_last_attempt() => 60,
-            2 => 1,
-            3 => 10,
+            // Deploys that end the process also cost a long job several leases.
+            2 | 3 => 1,
             _ => 60,
         };
         self.lease

@@ -51,6 +51,8 @@ mod library_jobs;
 mod library_kinds;
 mod library_logs;
 mod library_named_jobs;
+mod library_options;
+mod library_own_queue;
 mod library_requests;
 mod library_sleep;
 mod library_state;

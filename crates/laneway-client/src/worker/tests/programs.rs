@@ -32,7 +32,7 @@ fn only_the_job_that_crashes_is_a_dead_letter() {
         (0, false, 500, 10, 3),
         (0, false, 2_000, 3, 3),
         (5, false, 2_000, 3, 3),
-        (1, true, 5_000, 10, 4),
+        (1, true, 5_000, 10, 5),
         (3, false, 40_000, 10, 5),
     ] {
         let takes = Duration::from_millis(takes);
@@ -106,6 +106,27 @@ fn innocent_suspects_run_side_by_side() {
     let broker = scenario.after(1, Event::Kill).after(35, Event::Kill).run();
     assert!(broker.jobs.iter().all(|job| job.history.starts == 3));
     assert_eq!(broker.running_max, 8);
+}
+
+#[test]
+fn twelve_long_jobs_resume_within_15_seconds_after_three_lost_workers() {
+    let mut scenario = Scenario::new([job(200, Limit::Queue); 12]);
+    scenario.concurrency = 12;
+    // The fourth kill ends the measurement: the leases have expired 30 s after the third.
+    let scenario = scenario
+        .after(1, Event::Kill)
+        .after(35, Event::Kill)
+        .after(50, Event::Kill);
+    assert_eq!(
+        scenario
+            .after(45, Event::Kill)
+            .run()
+            .jobs
+            .iter()
+            .map(|job| job.history.starts)
+            .min(),
+        Some(5)
+    );
 }
 
 #[test]

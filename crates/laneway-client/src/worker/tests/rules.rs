@@ -116,7 +116,7 @@ impl Job {
 
     /// How long this job's crash must not end a last attempt beside it. Zero if it outlasts its isolation.
     pub(super) fn isolation(&self) -> Duration {
-        let limit = seconds([0, 0, 1, 10, 60][self.expiries.min(4) as usize]);
+        let limit = seconds([0, 0, 1, 1, 60][self.expiries.min(4) as usize]);
         if self.plan.takes < limit {
             limit
         } else {
