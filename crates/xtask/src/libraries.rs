@@ -101,6 +101,9 @@ enum Part {
     /// The worker commands with jobs that block, crash and sleep, through deploys and an outage. Only when
     /// asked for.
     Workers,
+    /// The manual's Go programs, which exchange jobs with Python through a kill and a freeze. Only when asked
+    /// for, and it needs Go.
+    AnyLanguage,
 }
 
 #[derive(Clone, Copy)]
@@ -126,6 +129,9 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     }
     if args.only == Some(Part::Node24) {
         return packages::check_node_24(&binary);
+    }
+    if args.only == Some(Part::AnyLanguage) {
+        return packages::check_any_language(&binary);
     }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;

@@ -109,6 +109,7 @@ pub(super) const RELEASE: &[Step] = &[
     Step::new("test", Heavy, FullTest("--no-fail-fast")).reading(MANUAL),
     Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(LIBRARIES),
     Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(LIBRARIES),
+    Step::new("node24", Heavy, Xtask("libraries --only node24")).reading(LIBRARIES),
     Step::new("clients", Heavy, Xtask("clients --nodes 3")).reading(LIBRARIES),
     // It mostly waits, so it runs beside the others.
     Step::new("celery", Light, Xtask("celery")).reading(MANUAL),
@@ -116,6 +117,8 @@ pub(super) const RELEASE: &[Step] = &[
     Step::new("faults", Heavy, Xtask("libraries --only faults")).reading(LIBRARIES),
     Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(LIBRARIES),
     Step::new("workers", Heavy, Xtask("libraries --only workers")).reading(LIBRARIES),
+    Step::new("any-language", Light, Xtask("libraries --only any-language"))
+        .reading(All(&[LIBRARIES, Programs(&[], &["docs/any-language.md"])])),
     Step::new("upgrade", Heavy, Xtask("upgrade")).reading(CODE),
     Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")).reading(BROKER),
     Step::new(

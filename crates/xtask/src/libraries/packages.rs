@@ -99,6 +99,14 @@ pub(super) fn check_workers(binary: &Path) -> Result<()> {
         .env("LANEWAY_BINARY", binary))
 }
 
+pub(super) fn check_any_language(binary: &Path) -> Result<()> {
+    install_python()?;
+    run(python_module("pytest")
+        .args(["--quiet", "-p", "no:cacheprovider", "-rP"])
+        .arg("tests/slow_any_language.py")
+        .env("LANEWAY_BINARY", binary))
+}
+
 fn run_with_agents(tests: &str, agents: &[Agent], binary: &Path) -> Result<()> {
     let command = |agent: &Agent| {
         let args = agent.args.iter().map(|arg| arg.to_string_lossy());
