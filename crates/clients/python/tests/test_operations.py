@@ -362,6 +362,14 @@ def test_liveness_fails_for_a_blocked_loop_unless_the_job_is_within_its_timeout(
         probes.wait_for("/livez", "200 ok")
 
 
+def test_a_module_can_apply_gevents_patches_beside_the_probes(shop):
+    (shop.folder / "green.py").write_text("from gevent import monkey\nmonkey.patch_all()\nfrom jobs import *")
+    probes = Probes()
+    with shop.working("green", *probes.flags) as process:
+        wait_until(lambda: probes.get("/readyz") == "200 ok" or process.poll() is not None)
+        assert probes.get("/livez") == "200 ok"
+
+
 def test_idle_and_malformed_requests_keep_no_probe_out(shop):
     probes = Probes()
     with shop.working("jobs", *probes.flags), ExitStack() as stack:

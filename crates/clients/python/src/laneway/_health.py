@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
+import contextlib
 import socket
+import threading
 from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from time import monotonic
 
 from ._discovery import UsageError
-from ._threads import LoopThread
+from ._greenlets import own_running_loop
 from ._worker import AsyncWorker
 
 _TICK_SECONDS = 0.25
@@ -52,19 +55,30 @@ class Health:
 
     def serve(self, host: str | None, port: int) -> Callable[[], None]:
         """Returns what ends the server."""
-        listener, thread = _listen(host, port), LoopThread()
-        server = thread.run(asyncio.start_server(self._serve, sock=listener, limit=_REQUEST_BYTES_MAX))
+        listener, loop, has_ended = _listen(host, port), asyncio.SelectorEventLoop(), threading.Event()
+        closing: asyncio.Future[None] = loop.create_future()
+
+        def run() -> None:
+            with own_running_loop(), contextlib.closing(loop):
+                loop.run_until_complete(self._serve_until(listener, closing))
+            has_ended.set()
 
         def close() -> None:
-            thread.run(self._close(server))
-            thread.close()
+            loop.call_soon_threadsafe(closing.set_result, None)
+            has_ended.wait(_REQUEST_SECONDS_MAX)
 
+        # A module cannot apply gevent's patches once `threading` knows of a second thread.
+        _thread.start_new_thread(run, ())
         return close
 
-    async def _close(self, server: asyncio.Server) -> None:
+    async def _serve_until(self, listener: socket.socket, closing: asyncio.Future[None]) -> None:
+        server = await asyncio.start_server(self._serve, sock=listener, limit=_REQUEST_BYTES_MAX)
+        await closing
         server.close()
         for writer in self._connections:
             writer.transport.abort()
+        if others := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(others)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # The oldest goes, so that idle connections cannot keep a probe out.

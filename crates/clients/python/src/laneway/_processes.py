@@ -352,12 +352,13 @@ def serve(descriptor: int) -> None:
 
     with channel, channel.makefile("rb") as lines, contextlib.closing(asyncio.new_event_loop()) as loop:
         setup = json.loads(lines.readline())
-        for pipe in setup["cancel_pipe"]:
-            os.set_inheritable(pipe, False)
-            threading.Thread(target=_await_cancel, args=(pipe, cancelled, loop), daemon=True).start()
         sys.path[:] = setup["path"]
         jobs = find_jobs(setup["modules"], setup["serves_all"])[setup["queue"]]
         set_up_logging(setup["captures_logs"])
+        # After the imports, which cannot apply gevent's patches beside a second thread.
+        for pipe in setup["cancel_pipe"]:
+            os.set_inheritable(pipe, False)
+            threading.Thread(target=_await_cancel, args=(pipe, cancelled, loop), daemon=True).start()
         for line in lines:
             request = json.loads(line)
             message = Message(**request["message"])
