@@ -1,8 +1,11 @@
 """A pytest plugin with the exceptions to Celery's integration tests, and the reason for each."""
 
+import inspect
 from pathlib import Path
+from typing import Any
 
 import pytest
+from celery.app.utils import Settings
 
 FILES_NOT_RUN = {
     "test_backend.py": "it tests only Azure's backend, and cannot be imported without that SDK",
@@ -13,6 +16,8 @@ FILES_NOT_RUN = {
 }
 CHILD_LOG = "it looks for the log of a prefork child in the parent process, and fails with Redis too"
 NOT_RUN = {
+    "test_redis_subscribed_channels_leak": "it counts the channels of Redis's backend",
+    "test_chord_on_error": "it reads the chord's parts from Redis",
     "test_trace_log_arguments::test_task_success": CHILD_LOG,
     "test_trace_log_arguments::test_task_failed": CHILD_LOG,
     "test_scheduled": "it expects a worker to hold a task until its ETA, which Laneway does instead",
@@ -21,6 +26,35 @@ NOT_RUN = {
 }
 # Celery 5.6 expects these to time out, but they must pass here.
 MUST_PASS = {"test_group_results_in_chain", "test_nested_chain_group_lone"}
+# Their tests of chains and chords skip themselves unless the backend is Redis. `-m redis_guard` selects those.
+GUARDED_FILES = {"test_canvas.py", "test_group_chains.py", "test_tasks.py"}
+
+
+class UrlLikeRedis(str):
+    def startswith(self, prefix: Any, *bounds: Any) -> bool:
+        return prefix in ("redis", ("redis", "rpc")) or super().startswith(prefix, *bounds)
+
+
+def has_redis_guard(item: Any) -> bool:
+    if item.path.name not in GUARDED_FILES:
+        return False
+    return hasattr(item.cls, "require_redis") or "Requires redis" in inspect.getsource(item.function)
+
+
+@pytest.fixture(autouse=True)
+def lift_redis_guard(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.node.get_closest_marker("redis_guard"):
+        read = Settings.result_backend.fget
+        monkeypatch.setattr(Settings, "result_backend", property(lambda conf: UrlLikeRedis(read(conf))))
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "redis_guard: Celery runs it only with Redis")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if has_redis_guard(item):
+        item.add_marker("redis_guard")
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:

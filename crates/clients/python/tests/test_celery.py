@@ -161,6 +161,30 @@ def test_a_repeated_member_starts_the_callback_neither_early_nor_twice(alone, mo
     assert alone.counts()["visible"] == 2
 
 
+@pytest.mark.parametrize("is_cleaned_up_late", [False, True])
+def test_a_frozen_chord_sends_its_callback_once_in_each_run(alone, monkeypatch, is_cleaned_up_late):
+    backend, late = alone.app.backend, []
+    frozen = chord([alone.task("echo").s(1), alone.task("echo").s(2)], alone.task("total").s())
+    header = frozen.freeze().parent
+
+    def finish(index):
+        request = Context(id=header[index].id, group=header.id, group_index=index, chord=frozen.body)
+        backend.on_chord_part_return(request, "SUCCESS", index)
+
+    for run in range(3):
+        frozen.apply_async()
+        finish(0)
+        while late:
+            backend._chord(header.id).finish(late.pop())
+        assert alone.counts()["visible"] == 3 * run + 2
+        with monkeypatch.context() as patch:
+            if is_cleaned_up_late:
+                patch.setattr("laneway.celery._chords.Chord.finish", lambda _, version: late.append(version))
+            finish(1)
+            finish(1)
+        assert alone.counts()["visible"] == 3 * run + 3
+
+
 def test_any_process_can_wait_for_a_result_without_polling(site, proxy):
     gate, states = site.folder / "gate", []
     sent = site.task("report_progress").delay(str(gate))

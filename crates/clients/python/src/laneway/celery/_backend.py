@@ -186,6 +186,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return Chord(self.session, str(group_id), getattr(self, "chord_expires", self.expires))
 
     def apply_chord(self, header_result_args: Sequence[Any], body: object, **_: object) -> None:
+        self._chord(header_result_args[0]).reopen()
         # A generator must not be run ahead of its tasks. Celery wraps it in a private subclass of `list`.
         if type(header_result_args[1]) in (list, tuple):
             header = self.app.GroupResult(*header_result_args)
@@ -208,17 +209,17 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         callback = maybe_signature(request.chord, app=self.app)
         try:
             values = self._join(parts)
-            with sending_once(request.group):
+            with sending_once(f"{request.group}{parts.run}"):
                 try:
                     callback.delay(values)
                 except Exception as error:
                     raise exceptions.ChordError(f"Callback error: {error!r}") from error
         except exceptions.ChordError as error:
             _log.exception("the chord %r has failed", request.group)
-            with sending_once(f"{request.group}/error"):
+            with sending_once(f"{request.group}{parts.run}/error"):
                 self.chord_error_from_stack(callback, error)
         try:
-            chord.finish()
+            chord.finish(parts.version)
         except LanewayError as error:
             # The member has not failed because of this.
             _log.warning("the parts of the chord %r stay until they expire: %s", request.group, error)

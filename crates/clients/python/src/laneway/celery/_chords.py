@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from .._errors import UnavailableError
+from .._kv import Entry
 from .._levels import has_level
-from .._transport import escape
+from .._transport import escape, new_id
 from ._results import Results
 from ._session import DAY, Operation, Session, lasting, operation
 
@@ -29,6 +30,10 @@ class Parts:
     header: bytes | None
     """Only a header with nested groups is stored."""
     members: list[bytes]
+    run: str
+    """It is empty unless the chord has been applied again."""
+    version: int
+    """Of the counter."""
 
 
 class Chord:
@@ -48,6 +53,15 @@ class Chord:
         if name.startswith("member/"):
             return self._results.commit([count, write])
         return self._session.post(*self._session.commit_request([count, write, *more]))
+
+    def reopen(self) -> None:
+        """A frozen chord keeps its id. Applying it again after its end starts another run."""
+        (counter,) = self._session.operate([operation("get", self._counter)])
+        if counter.get("value") in (_COMPLETE, _FINISHED) and (version := self.finish(counter["version"])):
+            expiry = lasting(self._seconds)
+            reset = operation("put", self._counter, value=0, expect=version, required=True, **expiry)
+            run = operation("put", self._prefix + "run", value=new_id(), **expiry)
+            self._session.post(*self._session.commit_request([reset, run]))
 
     def set_size(self, size: int) -> None:
         response = self._commit("size", size, _COMPLETE - size)
@@ -73,25 +87,32 @@ class Chord:
             return None
         return self._read()
 
-    def finish(self) -> None:
-        self._session.operate([operation("put", self._counter, value=_FINISHED, **lasting(DAY))])
-        records = self._records()
-        self._results.discard([record for record in records.values() if isinstance(record, dict)])
-        self._session.operate([operation("delete", self._prefix + name) for name in records])
+    def finish(self, version: int) -> int | None:
+        """Ends the run whose counter has this version. Returns the new one, or None if another has begun."""
+        # Listed first and deleted by version, so that the parts of a later run stay.
+        entries = self._entries()
+        end = operation("put", self._counter, value=_FINISHED, expect=version, required=True, **lasting(DAY))
+        response = self._session.post(*self._session.commit_request([end]))
+        if "reason" in response and response["value"] != _FINISHED:
+            return None
+        self._results.discard([entry.value for entry in entries if isinstance(entry.value, dict)])
+        self._session.operate([operation("delete", entry.key, expect=entry.version) for entry in entries])
+        return int((response if "reason" in response else response["results"][0])["version"])
 
-    def _records(self) -> dict[str, Any]:
-        entries = self._session.run(self._session.kv.list(self._prefix, limit=sys.maxsize))
-        return {entry.key.removeprefix(self._prefix): entry.value for entry in entries}
+    def _entries(self) -> list[Entry]:
+        return self._session.run(self._session.kv.list(self._prefix, limit=sys.maxsize))
 
     def _get(self, *names: str) -> list[Any]:
-        """Whether the chord is complete, and the values of these parts, all at one moment."""
+        """The counter's version if the chord is complete, and the values of these parts, at one moment."""
         keys = [self._counter, *(self._prefix + name for name in names)]
-        results = self._session.operate([operation("get", key) for key in keys])
-        counter, *values = (result.get("value") for result in results)
-        return [counter == _COMPLETE, *values]
+        counter, *parts = self._session.operate([operation("get", key) for key in keys])
+        return [
+            counter.get("value") == _COMPLETE and counter["version"],
+            *(part.get("value") for part in parts),
+        ]
 
     def _members(self) -> list[Any]:
-        return [record for name, record in self._records().items() if name.startswith("member/")]
+        return [entry.value for entry in self._entries() if entry.key.startswith(f"{self._prefix}member/")]
 
     def _list_again(self, count: int) -> list[Any] | None:
         """The members after a listing lacked some, or None if the chord is no longer complete.
@@ -109,8 +130,8 @@ class Chord:
         return members
 
     def _read(self) -> Parts | None:
-        is_complete, size, added, header = self._get("size", "added", "header")
-        if not is_complete:
+        version, size, added, header, run = self._get("size", "added", "header", "run")
+        if not version:
             return None
         count = size + (added or 0)
         listed = self._members()
@@ -119,6 +140,6 @@ class Chord:
             return None
         members.sort(key=lambda record: math.inf if record["index"] is None else record["index"])
         payloads = [self._results.payload(record) or b"" for record in members]
-        parts = Parts(self._results.payload(header or {}), payloads)
+        parts = Parts(self._results.payload(header or {}), payloads, run or "", version)
         # Another worker may have finished the chord, and deleted parts during this read.
-        return parts if self._get()[0] else None
+        return parts if self._get()[0] == version else None
