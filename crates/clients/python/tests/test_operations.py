@@ -200,6 +200,13 @@ for _ in range(2):
     subprocess.run([sys.executable, "-c", code], cwd=shop.folder, env=environment, timeout=WAIT, check=True)
 
 
+def test_a_containers_first_process_stops_while_it_loads_its_modules(shop):
+    (shop.folder / "slow.py").write_text("import signal\nsignal.raise_signal(signal.SIGTERM)")
+    code = "import os, laneway.__main__ as command; os.getpid = lambda: 1; command.main()"
+    words = [sys.executable, "-c", code, "work", "slow"]
+    subprocess.run(words, cwd=shop.folder, env=shop.environment, timeout=WAIT, check=True)
+
+
 def test_a_child_that_crashes_keeps_all_lines_of_its_log(shop):
     with shop.working("jobs", "--processes=1", "--queue", shop.name):
         error_of(job := shop.send("crash"))

@@ -287,7 +287,8 @@ def run(args: argparse.Namespace, exits: bool = True) -> int:
                 close = health.serve(args.health_host, args.health_port)
                 if not exits:
                     cleanup.callback(close)
-            queues, handlers = _choose(args)
+            with _exit.on_sigterm_as_init():
+                queues, handlers = _choose(args)
             set_up_logging(args.capture_logs)
             if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):
                 _log.info("the modules also import jobs of %s; pass --all to serve them", ", ".join(others))

@@ -1,4 +1,4 @@
-"""Ends the worker command's process while handlers that it has interrupted still run."""
+"""Ends the worker command's process while its modules load, or interrupted handlers still run."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import asyncio
 import atexit
 import contextlib
 import os
+import signal
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from ._worker import AsyncWorker
 
@@ -16,6 +17,23 @@ from ._worker import AsyncWorker
 _EXIT_SECONDS = 1.0
 # The same after those handlers, when another worker may be starting a job that still runs here.
 _RELEASED_EXIT_SECONDS = 0.05
+
+
+@contextlib.contextmanager
+def on_sigterm_as_init() -> Iterator[None]:
+    """A container's first process gets no signal that it has no handler for, and would go on to run jobs."""
+
+    def leave(*_: object) -> None:
+        sys.exit(0)
+
+    is_main = threading.current_thread() is threading.main_thread()
+    if os.getpid() == 1 and is_main and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, leave)
+    try:
+        yield
+    finally:
+        if signal.getsignal(signal.SIGTERM) is leave:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def release_together(
