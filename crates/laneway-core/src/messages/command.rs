@@ -45,6 +45,10 @@ pub enum MessageCommand {
     /// Leaves it to the leader's memory account to limit the records of jobs. Needs feature level 8.
     #[doc(hidden)]
     RaiseRecordLimits,
+    /// From now on, a dormant job that is cancelled by its id stays dormant, and messages that were deleted
+    /// unread do not count towards the limits on delivery records. Needs feature level 9.
+    #[doc(hidden)]
+    FreeCancels,
 }
 
 impl MessageCommand {
@@ -60,7 +64,11 @@ impl MessageCommand {
     /// The ranges of the entry's blob that the command stores.
     pub fn blocks_mut(&mut self) -> Vec<&mut Block> {
         match self {
-            Self::PutQueue(_) | Self::Trim | Self::DeleteRecords(_) | Self::RaiseRecordLimits => Vec::new(),
+            Self::PutQueue(_)
+            | Self::Trim
+            | Self::DeleteRecords(_)
+            | Self::RaiseRecordLimits
+            | Self::FreeCancels => Vec::new(),
             Self::Workflow(command) => command.blocks_mut(),
             Self::PackJobs(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
             Self::PackDormant(command) => command.attempts.iter_mut().map(|new| &mut new.block).collect(),

@@ -98,6 +98,8 @@ pub enum MessageKey {
     DormantPack(u32),
     #[doc(hidden)]
     RaisedLimits,
+    #[doc(hidden)]
+    FreeCancels,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -153,6 +155,8 @@ pub enum MessageRow {
     ),
     #[doc(hidden)]
     RaisedLimits,
+    #[doc(hidden)]
+    FreeCancels,
 }
 
 /// A queue in one partition.

@@ -17,6 +17,7 @@ mod jobs;
 mod memory;
 mod moved;
 mod order;
+mod page;
 mod parking;
 mod query;
 mod queues;
@@ -50,8 +51,8 @@ use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
 use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord, Recipient};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
-    Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
-    Position, QueueState, Rejection,
+    IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation, Position,
+    QueueState, Rejection,
 };
 use crate::parking::Parking;
 use crate::reply::{Effect, Outcome, Reply, StoreChange};
@@ -60,6 +61,7 @@ use crate::time::{LeaseTime, Stamps};
 use crate::tracker::Tracker;
 use expiring::{Expiring, Unpadded};
 use index::Index;
+use page::Page;
 use redrive::HoldKind;
 
 /// Jobs that any command starts, skips, cancels or forgets beside its own work.
@@ -71,7 +73,7 @@ pub struct MessageTables {
     lanes_created: u64,
     queues: BTreeMap<QueueId, QueueState>,
     lanes: BTreeMap<LaneId, MessageLane>,
-    pages: BTreeMap<Position, Vec<Delivery>>,
+    pages: BTreeMap<Position, Page>,
     acks: Expiring<Unpadded>,
     replies: Expiring<MessageReply>,
     parking: BTreeMap<LaneId, Parking>,
@@ -84,6 +86,7 @@ pub struct MessageTables {
     packs: BTreeMap<u32, Box<JobPack>>,
     dormant: BTreeMap<u32, Box<DormantPack>>,
     has_raised_limits: bool,
+    has_free_cancels: bool,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -186,6 +189,10 @@ impl Engine<'_> {
             MessageCommand::RaiseRecordLimits => {
                 self.touch(MessageKey::RaisedLimits);
                 self.tables.has_raised_limits = true;
+            }
+            MessageCommand::FreeCancels => {
+                self.touch(MessageKey::FreeCancels);
+                self.tables.has_free_cancels = true;
             }
             MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {

@@ -47,6 +47,7 @@ impl PartitionMachine {
                 MessageCommand::PutQueue(_)
                 | MessageCommand::Trim
                 | MessageCommand::RaiseRecordLimits
+                | MessageCommand::FreeCancels
                 | MessageCommand::PackJobs(_)
                 | MessageCommand::PackDormant(_),
             )

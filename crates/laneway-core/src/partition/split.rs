@@ -149,6 +149,7 @@ impl PartitionMachine {
             | RowKey::Messages(
                 MessageKey::LaneCounter
                 | MessageKey::RaisedLimits
+                | MessageKey::FreeCancels
                 | MessageKey::Queue(_)
                 | MessageKey::Acks(_)
                 | MessageKey::Reply(_)

@@ -47,7 +47,7 @@ impl Leader<'_> {
                     (message.position, message.age(), info)
                 });
             let target = tables.dead_letter_target(queue)?;
-            let has_room = tables.counts(target).tracked < RESTARTED_AGES_MAX;
+            let has_room = tables.limited_records(target) < RESTARTED_AGES_MAX;
             Some((target, Arc::clone(source), has_room, due.collect::<Vec<_>>()))
         });
         let Some((target, source, has_room, due)) = due.await? else {

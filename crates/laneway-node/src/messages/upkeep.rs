@@ -58,6 +58,7 @@ struct Work {
     round: Option<WallTime>,
     has_records: bool,
     has_low_limits: bool,
+    needs_free_cancels: bool,
     has_packable_jobs: bool,
     parked: u64,
 }
@@ -69,6 +70,7 @@ impl Work {
             round: tables.needs_workflow_round(now.wall).then_some(now.wall),
             has_records: tables.has_records(),
             has_low_limits: tables.has_records() && tables.limit_factor() == 1,
+            needs_free_cancels: tables.needs_free_cancels(),
             has_packable_jobs: tables.has_packable_jobs(),
             parked: tables.parked_workflows() as u64,
             ..Self::default()
@@ -172,6 +174,10 @@ async fn maintain_records(owner: &Messages, leader: &Leader<'_>, work: &Work) ->
             .propose(MessageCommand::RaiseRecordLimits, Bytes::new())
             .await
             .err();
+    }
+    if work.needs_free_cancels && level >= FeatureLevel::RELEASE_0_9 {
+        let proposal = leader.propose(MessageCommand::FreeCancels, Bytes::new());
+        error = proposal.await.err().or(error);
     }
     if work.has_packable_jobs && level >= FeatureLevel::RELEASE_0_7 {
         error = leader.pack_dormant(owner.dormant_policy()).await.err().or(error);

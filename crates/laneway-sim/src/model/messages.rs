@@ -124,6 +124,8 @@ impl MessageModel {
             MessageCommand::PackDormant(_) => {}
             // No history is long enough to reach either limit.
             MessageCommand::RaiseRecordLimits => {}
+            // It changes only a limit, and which jobs are dormant.
+            MessageCommand::FreeCancels => {}
             MessageCommand::Workflow(command) => reply = self.run_workflow(command),
             MessageCommand::Queue { queue, operation, .. } if self.must_wait(queue, &operation) => {
                 return MessageReply::Rejected(Rejection::KeyPending);

@@ -526,6 +526,21 @@ fn raised_record_limits_are_golden() {
 }
 
 #[test]
+fn free_cancels_are_golden() {
+    let entry = entry([MessageCommand::FreeCancels]);
+    let stored = golden("free-cancels-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+    let row = (
+        RowKey::Messages(MessageKey::FreeCancels),
+        Row::Messages(MessageRow::FreeCancels),
+    );
+    assert_eq!(
+        decode(&golden("free-cancels-row-1.bin", &encode(&row))).ok(),
+        Some(row)
+    );
+}
+
+#[test]
 fn storing_a_log_is_golden() {
     let operation = ControlOp::StoreLogs(vec![NewLog {
         receipt: RECEIPT,

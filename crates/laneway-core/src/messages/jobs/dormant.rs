@@ -300,8 +300,9 @@ impl DormantPack {
         self.ids.insert(at, id);
     }
 
-    /// The new record must fit, and must not expire later than the old one.
+    /// The new record must fit.
     pub(crate) fn replace(&mut self, at: usize, record: &JobRecord) {
+        let expires_later = self.expiry(at).is_some_and(|old| record.expires() != Some(old));
         self.messages -= self.get(Field::HasMessage, at);
         let values = self.admit(Offset(self.get(Field::Offset, at)), record);
         for (column, value) in self.columns.iter_mut().zip(values) {
@@ -309,6 +310,9 @@ impl DormantPack {
                 column.remove(at);
                 column.insert(self.ids.len() - 1, at, value);
             }
+        }
+        if expires_later {
+            self.expires = self.first_expiry();
         }
     }
 
@@ -329,6 +333,22 @@ impl DormantPack {
     pub(crate) fn bytes(&self) -> u64 {
         let columns: usize = self.columns.iter().map(Column::heap_bytes).sum();
         count(size_of::<Self>() + size_of_val(self.ids.as_slice()) + columns) + content_bytes(&self.templates)
+    }
+
+    /// How much the columns may still widen when jobs end in the pack. The first end widens them for all.
+    pub(crate) fn bytes_to_end(&self) -> u64 {
+        let widths = [
+            (Field::HasMessage, 1),
+            (Field::End, 1),
+            // Six bytes of microseconds are eight years.
+            (Field::Time, 6),
+            (Field::SentBeforeTime, 6),
+            (Field::Receives, if self.sleep(0).is_some() { 5 } else { 0 }),
+        ];
+        let missing = |(field, width): (Field, usize)| {
+            (width * self.ids.len()).saturating_sub(self.columns[field as usize].heap_bytes())
+        };
+        count(widths.into_iter().map(missing).sum())
     }
 
     pub(crate) fn is_sound(&self) -> bool {

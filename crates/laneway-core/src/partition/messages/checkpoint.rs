@@ -3,6 +3,7 @@
 use super::MessageTables;
 use super::expiring::Unpadded;
 use super::index::{Index, PageSummary, QueueIndex};
+use super::page::Page;
 use super::send::lane_id;
 use crate::ids::{LaneId, Offset, SLOTS};
 use crate::messages::jobs::{JobId, JobRecord, JobStart};
@@ -16,6 +17,7 @@ impl MessageTables {
         match key {
             MessageKey::LaneCounter => self.lanes_created > 0,
             MessageKey::RaisedLimits => self.has_raised_limits,
+            MessageKey::FreeCancels => self.has_free_cancels,
             MessageKey::Queue(id) => self.queues.contains_key(&id),
             MessageKey::Lane(id) => self.lanes.contains_key(&id),
             MessageKey::Page(page) => self.pages.contains_key(&page),
@@ -37,9 +39,10 @@ impl MessageTables {
         self.contains(key).then(|| match key {
             MessageKey::LaneCounter => MessageRow::LaneCounter(self.lanes_created),
             MessageKey::RaisedLimits => MessageRow::RaisedLimits,
+            MessageKey::FreeCancels => MessageRow::FreeCancels,
             MessageKey::Queue(id) => MessageRow::Queue(Box::new(self.queues[&id].clone())),
             MessageKey::Lane(id) => MessageRow::Lane(Box::new(self.lanes[&id].clone())),
-            MessageKey::Page(page) => MessageRow::Page(self.pages[&page].clone()),
+            MessageKey::Page(page) => MessageRow::Page(self.pages[&page].to_row(page.offset)),
             MessageKey::Acks(key) => {
                 let (expires, acked) = self.acks.get(key).expect("it exists");
                 MessageRow::Acks(expires, acked.0)
@@ -103,7 +106,7 @@ impl MessageTables {
                             == page
                     }) =>
             {
-                self.pages.insert(page, records);
+                self.pages.insert(page, Page::from_row(records));
             }
             (MessageKey::Acks(key), MessageRow::Acks(expires, acked)) => {
                 self.acks.insert(key, expires, Unpadded(acked))
@@ -135,6 +138,7 @@ impl MessageTables {
                 self.workflows.insert(id, *row);
             }
             (MessageKey::RaisedLimits, MessageRow::RaisedLimits) => self.has_raised_limits = true,
+            (MessageKey::FreeCancels, MessageRow::FreeCancels) => self.has_free_cancels = true,
             (_, _) => return false,
         }
         true
@@ -180,6 +184,7 @@ impl MessageTables {
         match key {
             MessageKey::LaneCounter => self.lanes_created = 0,
             MessageKey::RaisedLimits => self.has_raised_limits = false,
+            MessageKey::FreeCancels => self.has_free_cancels = false,
             MessageKey::Queue(id) => drop(self.queues.remove(&id)),
             MessageKey::Lane(id) => drop(self.lanes.remove(&id)),
             MessageKey::Page(page) => drop(self.pages.remove(&page)),
@@ -216,6 +221,7 @@ impl MessageTables {
         }
         let counter = Some(RowKey::Messages(MessageKey::LaneCounter));
         let raised = Some(RowKey::Messages(MessageKey::RaisedLimits));
+        let free = Some(RowKey::Messages(MessageKey::FreeCancels));
         counter
             .filter(|_| self.lanes_created > 0 && after < counter)
             .into_iter()
@@ -234,6 +240,7 @@ impl MessageTables {
             .chain(keys!(&self.packs, MessageKey::JobPack))
             .chain(keys!(&self.dormant, MessageKey::DormantPack))
             .chain(raised.filter(|_| self.has_raised_limits && after < raised))
+            .chain(free.filter(|_| self.has_free_cancels && after < free))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
@@ -269,7 +276,7 @@ impl MessageTables {
             }
             self.index.add_lane(id, lane);
             for (page, records) in self.pages.range(Position::start_of(id)..=Position::end_of(id)) {
-                let summary = PageSummary::of(records);
+                let summary = PageSummary::of(&records.to_row(page.offset));
                 self.index
                     .update_page(lane, *page, PageSummary::default(), summary);
                 let moved = super::moved::entries(*page, records, summary, lane.name.source.is_some());
@@ -291,17 +298,17 @@ impl MessageTables {
     fn is_consistent(&self, id: LaneId, lane: &MessageLane) -> bool {
         let untracked = |offset: Offset, end: Offset| {
             let records = self
-                .records_from(Position { lane: id, offset })
-                .take_while(|record| record.offset < end);
+                .entries_from(Position { lane: id, offset })
+                .take_while(|(offset, _)| *offset < end);
             end.0.checked_sub(offset.0)?.checked_sub(records.count() as u64)
         };
         id < lane_id(lane.name.slot, self.lanes_created)
             && !self.index.queues[&lane.queue].names.contains_key(&lane.name)
             && untracked(lane.head, lane.next) == Some(lane.garbage)
             && untracked(lane.next, lane.tail) == Some(lane.unread)
-            && self.records_from(Position::start_of(id)).all(|record| {
-                let is_ahead = lane.next < record.offset && record.offset < lane.tail;
-                is_ahead || record.offset < lane.next && record.state != DeliveryState::Done
+            && self.entries_from(Position::start_of(id)).all(|(offset, record)| {
+                let is_ahead = lane.next < offset && offset < lane.tail;
+                is_ahead || offset < lane.next && record.is_some_and(|it| it.state != DeliveryState::Done)
             })
     }
 }

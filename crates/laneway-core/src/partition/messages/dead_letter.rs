@@ -13,7 +13,8 @@ impl MessageTables {
     /// The queue's dead-letter queue, if it exists and has room.
     pub fn dead_letter_target(&self, queue: QueueId) -> Option<QueueId> {
         let target = self.queue(queue)?.settings.dead_letter.as_ref()?.queue.queue_id();
-        (self.index.queues.get(&target)?.counts.tracked < TRACKED_MESSAGES_MAX).then_some(target)
+        (self.queues.contains_key(&target) && self.limited_records(target) < TRACKED_MESSAGES_MAX)
+            .then_some(target)
     }
 
     pub fn has_dead_letters_due(&self, queue: QueueId) -> bool {

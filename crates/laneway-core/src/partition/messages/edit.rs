@@ -63,7 +63,8 @@ impl Engine<'_> {
             .lanes
             .get_mut(&page.lane)
             .expect("the caller checked the lane");
-        let records = self.tables.pages.entry(page).or_default();
+        let stored = self.tables.pages.entry(page).or_default();
+        let records = stored.expand(page.offset);
         let (old, is_dead) = (PageSummary::of(records), lane.name.source.is_some());
         let old_moved = moved::entries(page, records, old, is_dead);
         edit(records);
@@ -95,6 +96,8 @@ impl Engine<'_> {
         index.replace_moved(queue, &old_moved, &moved::entries(page, records, new, is_dead));
         if records.is_empty() {
             self.remove_row(MessageKey::Page(page));
+        } else if old.holes + new.holes > 0 {
+            stored.compact();
         } else if records.len() * 2 < records.capacity() {
             records.shrink_to_fit();
         }
@@ -197,20 +200,20 @@ impl Engine<'_> {
                 lane,
                 offset: self.tables.lanes[&lane].next,
             };
-            let Some(records) = self.tables.pages.get(&next.page()) else {
+            let Some(page) = self.tables.pages.get(&next.page()) else {
                 return;
             };
-            let Ok(at) = search(records, next.offset) else {
+            let (mut end, mut any_done) = (next.offset, false);
+            for (offset, record) in page.entries(next.page().offset) {
+                if offset == end {
+                    end = end.plus(1);
+                    any_done |= record.is_none_or(|record| record.state == DeliveryState::Done);
+                }
+            }
+            if end == next.offset {
                 return;
-            };
-            let consecutive = records[at..].iter().zip(next.offset.0..);
-            let passed = consecutive
-                .take_while(|(record, offset)| record.offset.0 == *offset)
-                .count();
-            let any_done = records[at..at + passed]
-                .iter()
-                .any(|record| record.state == DeliveryState::Done);
-            self.lane_mut(lane).next = next.offset.plus(passed as u64);
+            }
+            self.lane_mut(lane).next = end;
             if any_done {
                 self.edit_page(next.page(), |_| {});
             }

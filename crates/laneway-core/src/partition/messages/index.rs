@@ -13,6 +13,7 @@ use super::controls::index::ControlIndex;
 use super::controls::keys::KeyIndex;
 use super::jobs::index::JobIndex;
 use super::order::{OrderIndex, OrderSummary};
+use super::page::is_hole;
 use super::stuck::{StuckIndex, StuckSummary};
 use super::workflows::index::StepIndex;
 use crate::ids::{LaneId, QueueId};
@@ -64,6 +65,8 @@ pub(super) struct QueueIndex {
     pub(super) order: OrderIndex,
     pub(super) exhausted_pages: BTreeSet<Position>,
     pub(super) counts: MessageCounts,
+    /// How many of `counts.tracked` are holes.
+    pub(super) holes: u64,
     /// Counts of dead letters, by the queue they came from.
     pub(super) by_source: BTreeMap<QueueId, MessageCounts>,
     pub(super) stuck: StuckIndex,
@@ -109,6 +112,7 @@ impl MessageCounts {
 #[derive(Clone, Copy, Default)]
 pub(super) struct PageSummary {
     pub(super) counts: MessageCounts,
+    pub(super) holes: u64,
     due: Option<WallTime>,
     exhausted: bool,
     deadline: Option<LeaseTime>,
@@ -131,7 +135,10 @@ impl PageSummary {
                 DeliveryState::InFlight(_) => summary.counts.in_flight += 1,
                 DeliveryState::Delayed(_) => summary.counts.delayed += 1,
                 DeliveryState::Exhausted | DeliveryState::Held => summary.counts.moving += 1,
-                DeliveryState::Done => continue,
+                DeliveryState::Done => {
+                    summary.holes += u64::from(is_hole(record));
+                    continue;
+                }
             }
             summary.exhausted |= record.state == DeliveryState::Exhausted;
             if let Some(due) = record.due() {
@@ -186,6 +193,7 @@ impl Index {
         let index = self.queue_mut(lane.queue);
         let old_deadline = index.next_deadline();
         index.recount(lane, old.counts, new.counts);
+        index.holes = index.holes + new.holes - old.holes;
         rekey(&mut index.deadlines, page, old.deadline, new.deadline);
         rekey(&mut index.moved_pages, page, old.age, new.age);
         if !index.kept.contains(&page.lane) {

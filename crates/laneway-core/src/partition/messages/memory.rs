@@ -12,7 +12,7 @@ use crate::messages::jobs::{
 use crate::messages::metadata::Setting;
 use crate::messages::workflows::WorkflowCommand;
 use crate::messages::{
-    Delivery, MessageCommand, MessageKey, MessageLane, Operation, SendBatch, SendItem, SendLane,
+    Delivery, MessageCommand, MessageKey, MessageLane, Operation, Position, SendBatch, SendItem, SendLane,
 };
 use crate::parking::MessageAction;
 use crate::state::MessagePart;
@@ -30,6 +30,9 @@ const DELIVERY_INDEX_BYTES: u64 = 64;
 const MOVED_INDEX_BYTES: u64 = 48;
 
 pub(super) const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
+
+/// A page that has only holes is in no index. A waiting job holds this room, so its cancellation adds nothing.
+const HOLES_BYTES: u64 = 64;
 
 /// A row of controls and its three index entries.
 const CONTROLS_BYTES: u64 = 384;
@@ -52,8 +55,10 @@ const PACK_BYTES: u64 = 384;
 const DORMANT_INDEX_BYTES: u64 = 18;
 
 /// The room that a dormant job holds for its end. Without it, finishing a backlog would add memory, because
-/// its records are kept and its acks are remembered. A dead letter holds it too, for its replay.
-const FINISH_BYTES: u64 = 80;
+/// its records are kept and its acks are remembered. A dead letter holds it too, for its replay. The room in
+/// its pack's columns adds to this.
+const FINISH_BYTES: u64 = 68;
+const _: () = assert!(FINISH_BYTES >= HOLES_BYTES);
 
 /// The remembered acks of one receive.
 pub(super) const ACKS_BYTES: u64 = 56;
@@ -62,7 +67,8 @@ pub(super) const ACKS_BYTES: u64 = 56;
 const MEMBER_BYTES: u64 = 256;
 
 /// The most that a message with a record adds.
-const KEPT_BYTES: u64 = DELIVERY_BYTES + CONTROLS_BYTES + RECORD_BYTES + 2 * DETAILS_BYTES + ROW_BYTES;
+const KEPT_BYTES: u64 =
+    DELIVERY_BYTES + CONTROLS_BYTES + RECORD_BYTES + 2 * DETAILS_BYTES + ROW_BYTES + HOLES_BYTES;
 
 /// A step's counters and index entries.
 const STEP_BYTES: u64 = 256;
@@ -72,6 +78,7 @@ impl WeighedKey for MessageKey {
         match self {
             Self::LaneCounter
             | Self::RaisedLimits
+            | Self::FreeCancels
             | Self::Queue(_)
             | Self::ControlState(_)
             | Self::Source(_) => RowKind::Definitions,
@@ -88,7 +95,7 @@ impl MessageTables {
     /// Every row is listed, so that a new one has to name its owner.
     pub(in crate::partition) fn weight(&self, key: MessageKey) -> Weight {
         match key {
-            MessageKey::LaneCounter | MessageKey::RaisedLimits => Weight::default(),
+            MessageKey::LaneCounter | MessageKey::RaisedLimits | MessageKey::FreeCancels => Weight::default(),
             MessageKey::Queue(id) => {
                 let state = self.queues.get(&id);
                 Weight::unowned(state.map_or(0, |state| QUEUE_BYTES + content_bytes(state)))
@@ -99,6 +106,9 @@ impl MessageTables {
             }
             MessageKey::Page(page) => {
                 let bytes = self.pages.get(&page).map_or(0, |records| {
+                    if records.is_empty() {
+                        return HOLES_BYTES;
+                    }
                     // A page keeps its capacity while its messages are settled.
                     let slots = count(records.capacity() * size_of::<Delivery>());
                     let record = |record: &Delivery| {
@@ -233,6 +243,7 @@ impl JobRecord {
             + details
                 .filter(|_| stage == Stage::Started)
                 .map_or(0, room_to_retry)
+            + if stage == Stage::Waiting { HOLES_BYTES } else { 0 }
             + content_bytes(&self.error)
             + self.stored_attempts.as_ref().map_or(0, |_| ATTEMPT_BYTES)
             + self.sleep.as_ref().map_or(0, |_| SLEEP_BYTES)
@@ -255,7 +266,7 @@ impl DormantPack {
             Some(_) | None => Stage::Waiting,
         };
         // The allocator rounds sizes up, by an eighth on average.
-        let packed = PACK_BYTES + self.bytes() * 9 / 8;
+        let packed = PACK_BYTES + (self.bytes() + self.bytes_to_end()) * 9 / 8;
         let bytes = packed + DORMANT_INDEX_BYTES * count(self.ids.len()) + FINISH_BYTES * self.messages;
         Weight::of_queue(self.queue(), stage, bytes)
     }
@@ -281,6 +292,7 @@ impl MessageCommand {
             Self::PutQueue(_)
             | Self::Trim
             | Self::RaiseRecordLimits
+            | Self::FreeCancels
             | Self::DeleteRecords(_)
             | Self::PackJobs(_)
             | Self::PackDormant(_) => return Growth::None,
@@ -300,16 +312,7 @@ impl MessageCommand {
             Operation::Control(ControlOp::Wake(..)) => {
                 Growth::Urgent(RECORD_BYTES + DETAILS_BYTES + SLEEP_BYTES)
             }
-            Operation::Intervene(actions) => {
-                let growths = actions.iter().map(|(_, action)| match action {
-                    MessageAction::Resume(Some(correction)) => Growth::Urgent(count(correction.len())),
-                    MessageAction::Resume(None)
-                    | MessageAction::Retry
-                    | MessageAction::Delete
-                    | MessageAction::DeadLetter { .. } => Growth::None,
-                });
-                growths.fold(Growth::None, Growth::and)
-            }
+            Operation::Intervene(actions) => intervention_growth(actions),
             // These deliver, move or delete messages that are stored.
             Operation::Receive(_)
             | Operation::Settle(_)
@@ -365,6 +368,17 @@ impl MessagePart {
             },
         )
     }
+}
+
+fn intervention_growth(actions: &[(Position, MessageAction)]) -> Growth {
+    let growths = actions.iter().map(|(_, action)| match action {
+        MessageAction::Resume(Some(correction)) => Growth::Urgent(count(correction.len())),
+        MessageAction::Resume(None)
+        | MessageAction::Retry
+        | MessageAction::Delete
+        | MessageAction::DeadLetter { .. } => Growth::None,
+    });
+    growths.fold(Growth::None, Growth::and)
 }
 
 /// Assumes that each queue and priority needs a new lane, and one for waiting jobs.

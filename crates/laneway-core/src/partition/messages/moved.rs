@@ -154,8 +154,8 @@ impl MessageTables {
             Some(Position { offset, ..*page })
         });
         let has_gap = |page: &Position| {
-            let records = self.pages.get(page);
-            records.is_none_or(|records| (records.len() as u64) < PAGE_OFFSETS)
+            let page = self.pages.get(page);
+            page.is_none_or(|page| page.len() as u64 + page.hole_count() < PAGE_OFFSETS)
         };
         pages
             .take_while(move |page| page.offset < row.tail)
@@ -163,6 +163,7 @@ impl MessageTables {
             .flat_map(|page| (page.offset.0..page.offset.0 + PAGE_OFFSETS).map(Offset))
             .map(move |offset| Position { lane, offset })
             .filter(move |at| (row.next..row.tail).contains(&at.offset) && self.record(*at).is_none())
+            .filter(move |at| !self.has_hole_at(*at))
             .take(usize::try_from(row.unread).unwrap_or(usize::MAX))
     }
 }

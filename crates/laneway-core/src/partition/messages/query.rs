@@ -179,7 +179,8 @@ impl MessageTables {
     /// The state of a message that has a record.
     pub fn state_at(&self, queue: QueueId, position: Position) -> Option<DeliveryState> {
         self.lane(queue, position.lane)?;
-        self.record(position).map(|record| record.state)
+        let state = self.record(position).map(|record| record.state);
+        state.or_else(|| self.has_hole_at(position).then_some(DeliveryState::Done))
     }
 
     /// The unsettled messages of one lane from a position on, in offset order.
@@ -191,20 +192,27 @@ impl MessageTables {
             .map(|lane| (lane.next, lane.tail))
             .unwrap_or_default();
         let mut unread = next.max(from.offset);
-        let mut records = self.records_from(from).peekable();
+        let mut entries = self.entries_from(from).peekable();
         let all = std::iter::from_fn(move || {
-            let message = match records.next_if(|record| record.offset <= unread) {
-                Some(record) => MessageView::of(lane, record),
-                None if unread < tail => MessageView {
-                    position: Position { lane, offset: unread },
-                    record: None,
-                },
+            let (offset, message) = match entries.next_if(|(offset, _)| *offset <= unread) {
+                Some((offset, record)) => (offset, record.map(|record| MessageView::of(lane, record))),
+                None if unread < tail => {
+                    let position = Position { lane, offset: unread };
+                    (
+                        unread,
+                        Some(MessageView {
+                            position,
+                            record: None,
+                        }),
+                    )
+                }
                 None => return None,
             };
-            unread = unread.max(message.position.offset.plus(1));
+            unread = unread.max(offset.plus(1));
             Some(message)
         });
-        all.filter(|message| message.state() != DeliveryState::Done)
+        all.flatten()
+            .filter(|message| message.state() != DeliveryState::Done)
     }
 
     /// The unsettled messages of all lanes of a queue from a position on, in position order.
@@ -224,7 +232,10 @@ impl MessageTables {
     /// The messages of one lane that have a record, from a position on. Some may be settled.
     #[doc(hidden)]
     pub fn tracked_from(&self, from: Position) -> impl Iterator<Item = MessageView<'_>> {
-        self.records_from(from)
+        let pages = self.pages.range(from.page()..=Position::end_of(from.lane));
+        pages
+            .flat_map(|(_, page)| page.iter())
+            .skip_while(move |record| record.offset < from.offset)
             .map(move |record| MessageView::of(from.lane, record))
     }
 
@@ -289,7 +300,7 @@ impl MessageTables {
             {
                 break;
             }
-            for record in &self.pages[&page] {
+            for record in self.pages[&page].iter() {
                 let message = MessageView::of(page.lane, record);
                 if let Some(age) = record
                     .age
@@ -314,22 +325,16 @@ impl MessageTables {
     pub fn pins(&self) -> impl Iterator<Item = (LaneId, Offset)> {
         self.heads().flat_map(|(lane, head)| {
             let offsets = self
-                .records_from(Position::start_of(lane))
-                .map(move |record| (lane, record.offset));
+                .entries_from(Position::start_of(lane))
+                .map(move |(offset, _)| (lane, offset));
             offsets.take_while(move |(_, offset)| *offset < head)
         })
     }
 
+    /// `None` for a hole too.
     pub(super) fn record(&self, position: Position) -> Option<&Delivery> {
         let records = self.pages.get(&position.page())?;
         Some(&records[search(records, position.offset).ok()?])
-    }
-
-    pub(super) fn records_from(&self, from: Position) -> impl Iterator<Item = &Delivery> {
-        let pages = self.pages.range(from.page()..=Position::end_of(from.lane));
-        pages
-            .flat_map(|(_, records)| records)
-            .skip_while(move |record| record.offset < from.offset)
     }
 
     pub(super) fn in_state(

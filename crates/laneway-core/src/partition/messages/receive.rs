@@ -286,6 +286,6 @@ impl MessageTables {
     }
 
     pub(super) fn may_track_more(&self, queue: QueueId) -> bool {
-        self.index.queues[&queue].counts.tracked < TRACKED_MESSAGES_MAX
+        self.limited_records(queue) < TRACKED_MESSAGES_MAX
     }
 }

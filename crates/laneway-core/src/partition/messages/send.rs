@@ -68,7 +68,7 @@ impl Engine<'_> {
             return Err(Rejection::LanesFull);
         }
         let is_delayed = |item: &SendItem| item.delay_seconds.unwrap_or(row.settings.delay_seconds) > 0;
-        if index.counts.tracked >= TRACKED_MESSAGES_MAX
+        if self.tables.limited_records(row.queue_id()) >= TRACKED_MESSAGES_MAX
             && send.lanes.iter().flat_map(new_items).any(is_delayed)
         {
             return Err(Rejection::TrackedFull);

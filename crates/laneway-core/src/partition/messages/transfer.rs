@@ -16,7 +16,7 @@ impl Engine<'_> {
     ) -> Result<MessageReply, Rejection> {
         for (target, _) in transfers.iter().filter_map(|transfer| transfer.to) {
             self.tables.queue(target).ok_or(Rejection::QueueGone)?;
-            if self.tables.counts(target).tracked >= TRACKED_MESSAGES_MAX {
+            if self.tables.limited_records(target) >= TRACKED_MESSAGES_MAX {
                 return Err(Rejection::TrackedFull);
             }
         }

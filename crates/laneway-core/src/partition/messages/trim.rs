@@ -159,12 +159,12 @@ impl Engine<'_> {
             let lane = &self.tables.lanes[&id];
             let first = self
                 .tables
-                .records_from(Position {
+                .entries_from(Position {
                     lane: id,
                     offset: lane.head,
                 })
                 .next();
-            let offset = first.map_or(lane.next, |record| record.offset.min(lane.next));
+            let offset = first.map_or(lane.next, |(offset, _)| offset.min(lane.next));
             let lane = self.lane_mut(id);
             lane.garbage -= offset.0 - lane.head.0;
             lane.head = offset;
@@ -227,8 +227,8 @@ impl Engine<'_> {
         while *steps > 0 {
             *steps -= 1;
             let next = self.tables.lanes[&id].next;
-            let first_record = self.tables.records_from(Position::start_of(id)).next();
-            let stop = first_record.map_or(end, |record| record.offset.min(end));
+            let first_record = self.tables.entries_from(Position::start_of(id)).next();
+            let stop = first_record.map_or(end, |(offset, _)| offset.min(end));
             if next < stop {
                 let first = Position {
                     lane: id,

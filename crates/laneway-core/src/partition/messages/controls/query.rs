@@ -25,8 +25,8 @@ impl MessageTables {
             position,
             record: self.record(position),
         };
-        let is_unread = (lane.next..lane.tail).contains(&position.offset);
-        ((message.record.is_some() || is_unread) && message.matches(None)).then_some(message)
+        let is_unread = || (lane.next..lane.tail).contains(&position.offset) && !self.has_hole_at(position);
+        ((message.record.is_some() || is_unread()) && message.matches(None)).then_some(message)
     }
 
     /// A message that is not in flight.
@@ -109,7 +109,7 @@ impl MessageTables {
             if found.len() == limit && found.last() < Some(&(first, page)) {
                 break;
             }
-            for record in &self.pages[&page] {
+            for record in self.pages[&page].iter() {
                 let due = record.due().filter(|due| *due <= now);
                 let position = Position {
                     offset: record.offset,

@@ -38,7 +38,7 @@ impl Engine<'_> {
 
     pub(in crate::partition::messages) fn check_control_room(&self, queue: QueueId) -> Result<(), Rejection> {
         let index = &self.tables.index.queues[&queue];
-        if index.counts.tracked + index.controls.rows >= CONTROLLED_MAX {
+        if self.tables.limited_records(queue) + index.controls.rows >= CONTROLLED_MAX {
             return Err(Rejection::ControlsFull);
         }
         Ok(())

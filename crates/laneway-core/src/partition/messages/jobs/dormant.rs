@@ -53,7 +53,7 @@ impl Engine<'_> {
 
     /// Like [`Self::edit_record`], for the edit that takes a job's message. A dormant job stays in its pack
     /// if it still fits.
-    pub(super) fn edit_ending(&mut self, id: JobId, edit: impl FnOnce(&mut JobRecord)) {
+    pub(crate) fn edit_ending(&mut self, id: JobId, edit: impl FnOnce(&mut JobRecord)) {
         let Some(place) = self.tables.find_dormant(id) else {
             return self.edit_record(id, edit);
         };

@@ -3,6 +3,7 @@
 use crate::ids::QueueId;
 use crate::messages::jobs::{GiveBack, JobId, JobStart, START_RETURNS_MAX, UNKNOWN_JOB};
 use crate::messages::{DeliveryState, MessageKey, MessageReply, Position, Receipt, Settle, SettleAction};
+use crate::partition::messages::edit::search;
 use crate::partition::messages::{Engine, plus_seconds};
 
 /// The longest of the libraries' default delays.
@@ -110,7 +111,7 @@ impl Engine<'_> {
             return;
         }
         let mut unstarted = Vec::new();
-        for (at, record) in self.tables.pages[&page].iter().enumerate() {
+        for record in self.tables.pages[&page].iter() {
             let position = Position {
                 offset: record.offset,
                 ..page
@@ -121,18 +122,19 @@ impl Engine<'_> {
                 && start.is_pending
                 && start.lost_returns() < START_RETURNS_MAX
             {
-                unstarted.push((at, position, id));
+                unstarted.push((position, id));
             }
         }
         if unstarted.is_empty() {
             return;
         }
         self.edit_page(page, |records| {
-            for (at, ..) in &unstarted {
-                records[*at].release();
+            for (position, _) in &unstarted {
+                let at = search(records, position.offset).expect("it was found above");
+                records[at].release();
             }
         });
-        for (_, position, id) in unstarted {
+        for (position, id) in unstarted {
             self.undo_attempt(queue, position);
             self.edit_start(id, |start| start.returns += 1);
         }

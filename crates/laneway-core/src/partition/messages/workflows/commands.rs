@@ -267,7 +267,12 @@ impl Engine<'_> {
         }
         self.intervene_at(queue, position, MessageAction::Delete);
         let now = self.now.wall;
-        self.edit_record(id, |record| record.end = Some((now, JobEnd::Cancelled)));
+        let cancel = |record: &mut JobRecord| record.end = Some((now, JobEnd::Cancelled));
+        if self.tables.has_free_cancels {
+            self.edit_ending(id, cancel);
+        } else {
+            self.edit_record(id, cancel);
+        }
         Ok(WorkflowReply::Cancelled)
     }
 }

@@ -11,9 +11,10 @@ use crate::messages::{Delivery, DeliveryState, Position};
 use crate::partition::messages::MessageTables;
 use crate::partition::messages::edit::search;
 use crate::partition::messages::jobs::index::adjust;
+use crate::partition::messages::page::Page;
 use crate::time::WallTime;
 
-pub(crate) type Pages = BTreeMap<Position, Vec<Delivery>>;
+pub(crate) type Pages = BTreeMap<Position, Page>;
 
 /// What a message's delivery record says about its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +102,7 @@ impl StartedJobs {
 }
 
 fn deliveries(pages: &Pages, page: Position) -> &[Delivery] {
-    pages.get(&page).map_or(&[], Vec::as_slice)
+    pages.get(&page).map_or(&[], |page| page.as_slice())
 }
 
 impl MessageTables {

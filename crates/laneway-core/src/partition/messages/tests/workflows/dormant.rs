@@ -364,3 +364,105 @@ fn finishing_dormant_jobs_frees_memory_even_with_single_receives() {
     }
     driver.machine.check_gauge();
 }
+
+type Reorder = fn(&mut [(Position, JobId)]);
+
+/// Cancels all but the oldest of a backlog that nobody receives, and returns its memory before and after.
+fn cancel_backlog(packs: bool, by_id: bool, order: Reorder) -> (u64, u64) {
+    let mut driver = Driver::new(QueueType::Standard);
+    for batch in 0..16 {
+        driver.send_jobs(batch * 128..(batch + 1) * 128, None);
+        driver.pass(1);
+    }
+    driver.make_dormant_if(packs);
+    driver.apply(MessageCommand::FreeCancels);
+    driver.pass(600);
+    let messages = driver.tables().queue_messages_from(SOURCE, Position::MIN);
+    let job = |at| (at, driver.tables().job_id(at).unwrap());
+    let mut jobs: Vec<_> = messages.map(|it| job(it.position)).skip(20).collect();
+    order(&mut jobs);
+    let first = driver.machine.measure_memory();
+    let mut last = first;
+    for (at, id) in jobs {
+        let command = if by_id {
+            MessageCommand::Workflow(WorkflowCommand::CancelJob(id))
+        } else {
+            MessageCommand::on(SOURCE, Operation::Control(ControlOp::Cancel(at)))
+        };
+        // The driver's own checks would index every job again for each command.
+        driver.pass(0);
+        driver.machine.apply(crate::command::Command::Messages(command));
+        let bytes = driver.machine.measure_memory();
+        assert!(bytes <= last, "cancelling {at:?} made {last} bytes {bytes}");
+        last = bytes;
+    }
+    driver.machine.check_gauge();
+    assert_eq!(driver.tables().limited_records(SOURCE), 0);
+    assert_eq!(offsets(&driver.receive(SOURCE, 100)), Vec::from_iter(0..20));
+    (first, last)
+}
+
+#[test]
+fn a_cancel_never_adds_memory_in_any_order() {
+    let orders: [Reorder; 3] = [
+        |jobs| jobs.reverse(),
+        |_| {},
+        |jobs| jobs.sort_by_key(|(at, _)| at.offset.0 % PAGE_OFFSETS),
+    ];
+    for order in orders {
+        cancel_backlog(false, false, order);
+        for by_id in [false, true] {
+            let (before, after) = cancel_backlog(true, by_id, order);
+            assert!(after < before * 6 / 10, "{before} bytes became {after}");
+        }
+    }
+}
+
+#[test]
+fn a_dead_job_that_is_cancelled_stays_dormant_and_is_kept_anew() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let (id, _) = driver.send_chosen(1, retrying(1, None));
+    driver.fail_times(1, Some("first"));
+    driver.make_dormant(EAGER);
+    driver.apply(MessageCommand::FreeCancels);
+    driver.pass(5);
+    driver.flow(WorkflowCommand::CancelJob(id));
+    let record = driver.view(id).record;
+    assert_eq!(record.end, Some((driver.wall(), JobEnd::Cancelled)));
+    let packs = driver.tables().dormant.values();
+    assert_eq!(Vec::from_iter(packs.map(|it| it.expires)), [record.expires()]);
+    driver.assert_all_expire();
+}
+
+/// Replicas of two releases must agree on every row and limit.
+#[test]
+fn cancels_leave_the_same_rows_until_they_are_free() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send_jobs(0..4, None);
+    driver.make_dormant(EAGER);
+    let last = driver.tables().queue_messages_from(SOURCE, Position::MIN).last();
+    let at = last.unwrap().position;
+    driver.flow(WorkflowCommand::CancelJob(driver.tables().job_id(at).unwrap()));
+    assert_eq!(
+        driver.tables().row(MessageKey::Page(at.page())),
+        Some(MessageRow::Page(vec![Delivery::new(
+            at.offset,
+            DeliveryState::Done
+        )]))
+    );
+    assert_eq!(driver.tables().dormant_jobs(), 3);
+    assert_eq!(driver.tables().limited_records(SOURCE), 1);
+    assert!(driver.tables().needs_free_cancels());
+
+    driver.apply(MessageCommand::FreeCancels);
+    let mut loaded = MessageTables::default();
+    for key in driver.tables().keys_after(None) {
+        if let crate::rows::RowKey::Messages(key) = key {
+            assert!(loaded.put(key, driver.tables().row(key).unwrap()));
+        }
+    }
+    loaded.finish_load().unwrap();
+    assert!(loaded.pages[&at.page()].is_empty() && loaded.message_at(SOURCE, at).is_none());
+    assert_eq!(loaded.limited_records(SOURCE), 0);
+    assert!(!loaded.needs_free_cancels());
+}
