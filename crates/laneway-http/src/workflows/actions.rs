@@ -54,11 +54,12 @@ async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Re
     let changed = match action {
         JobAction::Cancel => call.messages().cancel_jobs(&jobs, &mut done),
         JobAction::RunNow => call.messages().run_jobs_now(&jobs, &mut done),
-        JobAction::Replay => call
-            .gateway
-            .node
-            .dead_letter_service()
-            .replay_jobs(&jobs, &mut done),
+        JobAction::Replay => {
+            call.gateway
+                .node
+                .dead_letter_service()
+                .replay_jobs(call.messages(), &jobs, &mut done)
+        }
     };
     let result = match changed.await {
         // A refusal is not audited, so what was done before it is reported as a batch of its own. The next

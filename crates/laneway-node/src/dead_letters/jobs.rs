@@ -7,7 +7,8 @@ use futures_util::future::join_all;
 use super::messages::{ResolveLetters, letter_id};
 use super::{DeadLetters, Kind};
 use crate::api::triage::Action;
-use crate::messages::jobs::actions::MatchedJobs;
+use crate::messages::Messages;
+use crate::messages::jobs::actions::{JobAction, MatchedJobs, Target};
 use crate::messages::jobs::errors::failed;
 use crate::messages::jobs::records::Response;
 
@@ -17,33 +18,39 @@ const CONCURRENT_LANES_MAX: usize = 4;
 impl DeadLetters {
     /// Adds the jobs that it replayed to `done`, also if it then fails.
     #[doc(hidden)]
-    pub fn replay_jobs<'a>(&'a self, jobs: &'a MatchedJobs, done: &'a mut u64) -> Response<'a, ()> {
-        let mut by_lane = BTreeMap::new();
-        for (queue, position) in &jobs.messages {
-            let request = by_lane.entry(position.lane).or_insert_with(|| ResolveLetters {
-                queue: (Kind::Message, queue.queue_id()).into(),
-                ids: Vec::new(),
-                action: Action::Replay,
-            });
-            request.ids.push(letter_id(*position));
+    pub fn replay_jobs<'a>(
+        &'a self,
+        messages: &'a Messages,
+        jobs: &'a MatchedJobs,
+        done: &'a mut u64,
+    ) -> Response<'a, ()> {
+        let mut by_lane: BTreeMap<_, Vec<&Target>> = BTreeMap::new();
+        for target in &jobs.targets {
+            by_lane.entry(target.position.lane).or_default().push(target);
         }
-        let mut requests: Vec<ResolveLetters> = by_lane.into_values().collect();
+        let lanes: Vec<_> = by_lane.into_values().collect();
         Box::pin(async move {
-            for requests in requests.chunks_mut(CONCURRENT_LANES_MAX) {
-                let (mut replays, mut outcome) = (Vec::new(), Ok(()));
-                for request in requests {
-                    request.ids.sort_unstable();
-                    replays.push(self.at_lane(request.ids[0], request.clone()));
+            for lanes in lanes.chunks(CONCURRENT_LANES_MAX) {
+                let mut replays = Vec::new();
+                for targets in lanes {
+                    let replay = move || self.replay_lane(targets);
+                    replays.push(messages.count_changes(JobAction::Replay, targets.clone(), replay));
                 }
-                for result in join_all(replays).await {
-                    match result.and_then(|replayed| replayed.map_err(failed)) {
-                        Ok(count) => *done += count,
-                        Err(error) => outcome = Err(error),
-                    }
-                }
-                outcome?;
+                let results = join_all(replays).await;
+                *done += results.iter().flatten().sum::<u64>();
+                results.into_iter().try_for_each(|it| it.map(drop))?;
             }
             Ok(())
         })
+    }
+
+    fn replay_lane<'a>(&'a self, targets: &[&Target]) -> Response<'a, u64> {
+        let mut request = ResolveLetters {
+            queue: (Kind::Message, targets[0].queue.queue_id()).into(),
+            ids: targets.iter().map(|target| letter_id(target.position)).collect(),
+            action: Action::Replay,
+        };
+        request.ids.sort_unstable();
+        Box::pin(async move { self.at_lane(request.ids[0], request).await?.map_err(failed) })
     }
 }

@@ -1,5 +1,6 @@
 //! Retention and dedup windows, on a node whose clock the test advances.
 
+mod actions;
 mod dormant;
 mod expired;
 mod order;

@@ -2,7 +2,8 @@
 //!
 //! A listing descends by the time of a job's end or send, so a cursor never reaches a job that was sent or
 //! ended later. Each command names the position that the job's message had in the listing, so it does nothing
-//! to a job that has ended or moved since, and repeating a batch is safe.
+//! to a job that has ended or moved since, and repeating a batch is safe. A repeat cannot tell what the first
+//! attempt did, so after an unknown outcome the jobs' records give the count.
 
 use std::sync::Arc;
 
@@ -13,16 +14,19 @@ use laneway_core::internal::{Intervened, MessageAction};
 use laneway_core::messages::{MessageReply, Operation, Position, Rejection};
 use laneway_raft::FeatureLevel;
 
-use super::errors::failed;
+use super::errors::{done_but_unread, failed};
 use super::list::{format_cursor, resume};
 use super::records::Response;
 use super::select::{JobSelection, reserve_scan};
-use crate::api::RequestError;
+use crate::api::{ErrorClass, RequestError};
 use crate::messages::leader::Apply;
-use crate::messages::{Error, Messages, Queue};
+use crate::messages::{Error, Messages, Queue, WallTime};
 
 /// Commands in flight at once. Those for one partition share log entries.
 const CONCURRENT_COMMANDS_MAX: usize = 64;
+
+/// How often a change with an unknown outcome is repeated. Each repeat waits for a leader.
+const REPEATS_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobAction {
@@ -57,6 +61,28 @@ impl JobAction {
     }
 }
 
+/// A job as it was listed for an action.
+#[derive(Debug)]
+pub(crate) struct Target {
+    id: JobId,
+    end: Option<(WallTime, JobEnd)>,
+    /// Where its message is, or for a replay its dead letter.
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) position: Position,
+}
+
+impl Target {
+    /// Whether the job shows the effect of an action that has been applied to its message.
+    fn was_changed(&self, action: JobAction, job: &JobView) -> bool {
+        let is_cancelled = job.state == JobState::Cancelled;
+        match action {
+            JobAction::Cancel => is_cancelled,
+            JobAction::RunNow => !is_cancelled,
+            JobAction::Replay => !is_cancelled && job.record.end != self.end,
+        }
+    }
+}
+
 /// One batch of matching jobs.
 #[derive(Debug, Default)]
 pub struct MatchedJobs {
@@ -64,8 +90,7 @@ pub struct MatchedJobs {
     pub newest: Option<JobKey>,
     /// `None` after the last batch.
     pub next_cursor: Option<String>,
-    /// Their messages, or for a replay their dead letters.
-    pub(crate) messages: Vec<(Arc<Queue>, Position)>,
+    pub(crate) targets: Vec<Target>,
     /// The filter's state excludes a job that has started since the listing.
     spares_running: bool,
 }
@@ -84,7 +109,7 @@ impl MatchedJobs {
 
     /// The names of the queues that hold their messages, with repeats.
     pub fn queues(&self) -> impl Iterator<Item = &str> {
-        self.messages.iter().map(|(queue, _)| queue.name.as_str())
+        self.targets.iter().map(|target| target.queue.name.as_str())
     }
 }
 
@@ -115,10 +140,16 @@ impl Messages {
             };
             for (key, status) in jobs {
                 if let Some(action) = action {
-                    let Some(message) = self.message_for(action, &status.job)? else {
+                    let Some((queue, position)) = self.message_for(action, &status.job)? else {
                         continue;
                     };
-                    matched.messages.push(message);
+                    let (id, end) = (status.job.id, status.job.record.end);
+                    matched.targets.push(Target {
+                        id,
+                        end,
+                        queue,
+                        position,
+                    });
                 }
                 matched.count += 1;
                 matched.newest.get_or_insert(key);
@@ -134,13 +165,13 @@ impl Messages {
         } else {
             |at| Operation::Intervene(vec![(at, MessageAction::Delete)])
         };
-        Box::pin(self.change_each(jobs, operation, done))
+        Box::pin(self.change_each(jobs, JobAction::Cancel, operation, done))
     }
 
     /// Ends the jobs' backoff in place, so they keep their attempts. Counts like [`Self::cancel_jobs`].
     pub fn run_jobs_now<'a>(&'a self, jobs: &'a MatchedJobs, done: &'a mut u64) -> Response<'a, ()> {
         let operation = |at| Operation::Intervene(vec![(at, MessageAction::Retry)]);
-        Box::pin(self.change_each(jobs, operation, done))
+        Box::pin(self.change_each(jobs, JobAction::RunNow, operation, done))
     }
 }
 
@@ -174,33 +205,71 @@ impl Messages {
     async fn change_each(
         &self,
         jobs: &MatchedJobs,
+        action: JobAction,
         operation: fn(Position) -> Operation,
         done: &mut u64,
     ) -> Result<(), RequestError> {
-        for messages in jobs.messages.chunks(CONCURRENT_COMMANDS_MAX) {
+        for targets in jobs.targets.chunks(CONCURRENT_COMMANDS_MAX) {
             let mut changes = Vec::new();
-            for (queue, at) in messages {
-                changes.push(self.change_at(queue, *at, operation(*at)));
+            for target in targets {
+                let change = move || -> Response<'_, u64> { Box::pin(self.change_at(target, operation)) };
+                changes.push(self.count_changes(action, vec![target], change));
             }
             let results = join_all(changes).await;
-            *done += results.iter().filter(|it| matches!(it, Ok(true))).count() as u64;
-            results
-                .into_iter()
-                .try_for_each(|it| it.map(drop).map_err(failed))?;
+            *done += results.iter().flatten().sum::<u64>();
+            results.into_iter().try_for_each(|it| it.map(drop))?;
         }
         Ok(())
     }
 
-    /// Returns whether the message was changed.
-    async fn change_at(&self, queue: &Queue, at: Position, operation: Operation) -> Result<bool, Error> {
+    /// Returns 1 if the message was changed, and otherwise 0.
+    async fn change_at(
+        &self,
+        target: &Target,
+        operation: fn(Position) -> Operation,
+    ) -> Result<u64, RequestError> {
+        let apply = Apply::new(&target.queue, None, operation(target.position));
         match self
-            .apply_at(at.lane.slot(), Apply::new(queue, None, operation))
-            .await?
+            .apply_at(target.position.lane.slot(), apply)
+            .await
+            .map_err(failed)?
         {
-            MessageReply::Changed(results) => Ok(results.iter().all(Result::is_ok)),
-            MessageReply::Intervened(results) => Ok(results == [Intervened::Done]),
-            MessageReply::Rejected(Rejection::QueueGone) => Ok(false),
-            other => Err(Error::of_reply(&other)),
+            MessageReply::Changed(results) => Ok(results.iter().all(Result::is_ok).into()),
+            MessageReply::Intervened(results) => Ok((results == [Intervened::Done]).into()),
+            MessageReply::Rejected(Rejection::QueueGone) => Ok(0),
+            other => Err(failed(Error::of_reply(&other))),
         }
+    }
+
+    /// Runs `change` until its outcome is known, and returns how many of the targets it has changed.
+    pub(crate) async fn count_changes<'a>(
+        &self,
+        action: JobAction,
+        targets: Vec<&Target>,
+        change: impl Fn() -> Response<'a, u64>,
+    ) -> Result<u64, RequestError> {
+        match change().await {
+            Err(error) if error.class == ErrorClass::OutcomeUnknown => {
+                let mut repeats = 0;
+                while change().await.is_err() {
+                    repeats += 1;
+                    if repeats == REPEATS_MAX {
+                        return Err(error);
+                    }
+                }
+            }
+            // A replay takes several commits, and a new leader counts only its own.
+            Ok(count) if action == JobAction::Replay && count < targets.len() as u64 => {}
+            result => return result,
+        }
+        let mut changed = 0;
+        for target in targets {
+            match self.read_job(&target.queue.project, target.id).await {
+                Ok(status) => changed += u64::from(target.was_changed(action, &status.job)),
+                Err(error) if error.class == ErrorClass::NotFound => {}
+                Err(error) => return Err(done_but_unread(error)),
+            }
+        }
+        Ok(changed)
     }
 }

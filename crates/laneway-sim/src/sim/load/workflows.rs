@@ -1,6 +1,7 @@
 //! The workload of jobs with results and of workflows. Each workflow is a step of several jobs, one of which
 //! adds more, and then a join if they all succeed, or else an alert.
 
+mod filters;
 mod sleep;
 mod tenants;
 
@@ -10,7 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join3, try_join4};
+use futures_util::future::{try_join3, try_join5};
 use laneway_core::internal::jobs::{Confirms, GiveBack};
 use laneway_node::internal::jobs::{
     AttemptEnd, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
@@ -46,11 +47,12 @@ const ADDED: [&str; 2] = ["added-1", "added-2"];
 
 /// Every run uses new queues.
 pub(super) async fn run(connect: impl Fn() -> Client) {
-    let checks = try_join4(
+    let checks = try_join5(
         run_queue(&connect, false),
         run_queue(&connect, true),
         Box::pin(sleep::run(connect(), connect())),
         Box::pin(tenants::run(&connect)),
+        Box::pin(filters::run(connect())),
     );
     if let Err(why) = Box::pin(checks).await {
         connect().broker.shared.note_odd(format!("workflows: {why}"));
