@@ -59,7 +59,7 @@ export async function night(cluster, tab) {
     await tab.audit('night-overview');
     await page.locator('[data-key=busiest]').getByRole('link', { name: 'billing', exact: true }).click();
     await tab.sees(FLOODER, 'tbody tr:first-child');
-    await tab.sees(/^200$/, 'tbody tr:first-child [data-label=Waiting]');
+    await tab.sees(/^200$/, 'tbody tr:first-child [data-label=Ready]');
   });
 
   await ask('stop that tenant', async () => {
@@ -192,8 +192,8 @@ export async function night(cluster, tab) {
     await tab.confirm('Set limit', FLOODER, { 'Most in flight': '3' });
     await tab.sees('At most 3 in flight');
     await tab.audit('tenants');
-    await tab.confirm('Purge waiting', 'Delete 199 waiting messages');
-    await tab.sees(/^0$/, 'tbody [data-label=Waiting]');
+    await tab.confirm('Purge ready', 'Delete 199 ready messages');
+    await tab.sees(/^0$/, 'tbody [data-label=Ready]');
   });
 
   for (const queue of ['billing', 'billing-dead']) await cluster.api(`/v1/queues/${queue}`, undefined, 'DELETE');

@@ -131,6 +131,14 @@ impl Client {
         self.get(&query.path("/v1/lanes/parked")).await
     }
 
+    /// Like [`Self::parked_groups`], but errors that differ only in ids and numbers share a group. Needs
+    /// feature level 9.
+    pub async fn parked_pattern_groups(&self, query: &StuckQuery) -> Result<ParkedGroups, ClientError> {
+        let path = query.path("/v1/lanes/parked");
+        self.get(&with_query(&path, [("groupBy", Some("pattern".to_owned()))]))
+            .await
+    }
+
     /// Resumes all parked lanes that match. After an error some may be done, and a repeat does the rest.
     pub async fn resume_parked(
         &self,

@@ -21,6 +21,14 @@ use crate::queue_kind::kind_name;
 use crate::queues::call::Call;
 use crate::stamp;
 
+fn by_pattern(call: &Call) -> Result<bool, ApiError> {
+    match call.query.text("groupBy").map(str::to_lowercase).as_deref() {
+        None | Some("error") => Ok(false),
+        Some("pattern") => Ok(true),
+        Some(_) => Err(ApiError::bad_request("groupBy must be error or pattern")),
+    }
+}
+
 /// An error group of dead letters or parked lanes, from its queue's kind and name and its key.
 fn error_group((kind, queue, key, group): (Kind, String, u64, ErrorGroup)) -> wire::ErrorGroup {
     wire::ErrorGroup {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use laneway_core::internal::{CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Intervened};
 use laneway_core::messages::Position;
 
+use crate::api::error_pattern::error_pattern;
 pub use crate::api::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::hash::content_hash;
@@ -20,7 +21,8 @@ pub(crate) const REASON_OPERATOR: &str = "Dead-lettered by an operator";
 impl StuckFilter {
     pub(crate) fn matches(&self, origin: &str, lane: &str, error: &str) -> bool {
         let contains = |text: &String| [error, lane].iter().any(|own| own.to_lowercase().contains(text));
-        self.group.is_none_or(|wanted| wanted == group_key(origin, error))
+        self.group
+            .is_none_or(|key| key == group_key(origin, error) || key == pattern_key(origin, error))
             && self.search.as_ref().is_none_or(contains)
     }
 }
@@ -28,6 +30,12 @@ impl StuckFilter {
 /// The same as for dead letters. The origin is the consumer group, or the name of a FIFO queue.
 pub(crate) fn group_key(origin: &str, error: &str) -> u64 {
     content_hash(&[origin.as_bytes(), error.as_bytes()])
+}
+
+/// The key of a group by pattern. It differs from every [`group_key`], so a key alone says which errors it
+/// means. One is issued for dead letters from feature level 8, and for parked lanes from level 9.
+pub(crate) fn pattern_key(origin: &str, error: &str) -> u64 {
+    content_hash(&[origin.as_bytes(), error_pattern(error).as_bytes(), b"pattern"])
 }
 
 /// Whether an action changed something.

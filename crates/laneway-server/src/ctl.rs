@@ -50,6 +50,7 @@ mod status;
 mod table;
 mod tail;
 mod terminal;
+mod times;
 mod topics;
 mod trust;
 mod tyo;

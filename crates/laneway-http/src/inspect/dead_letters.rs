@@ -40,10 +40,10 @@ pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Respons
     let filter = filter(call.query.text("group"), call.query.text("search"))?;
     let (inspector, scope) = (call.gateway.node.inspector(), scope(&call)?);
     let _memory = reserve_for_listing().await?;
-    let found = match call.query.text("groupBy").map(str::to_lowercase).as_deref() {
-        None | Some("error") => inspector.error_groups(scope, filter).await?,
-        Some("pattern") => inspector.pattern_groups(scope, filter).await?,
-        Some(_) => return Err(ApiError::bad_request("groupBy must be error or pattern")),
+    let found = if super::by_pattern(&call)? {
+        inspector.pattern_groups(scope, filter).await?
+    } else {
+        inspector.error_groups(scope, filter).await?
     };
     let all = || found.groups.iter().map(|(.., group)| group);
     let body = wire::ErrorGroups {

@@ -12,7 +12,7 @@ use laneway_node::internal::{HeadAction, HeadState, Located, Selector, StuckFilt
 use laneway_node::messages::ErrorCode;
 use laneway_wire::stuck as wire;
 
-use super::{error_group, kind_name, page};
+use super::{by_pattern, error_group, kind_name, page};
 use crate::audit_note::unless_dry_run;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -50,11 +50,12 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 }
 
 pub(crate) async fn parked(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let parameters = ["kind", "queue", "search", "group", "limit", "offset"];
+    let parameters = ["kind", "queue", "search", "group", "groupBy", "limit", "offset"];
     let call = Call::read(gateway, request, &parameters).await?;
     let (scope, filter) = (scope(&call)?, filter(&call)?);
     let _memory = reserve_for_listing().await?;
-    let found = call.gateway.node.inspector().parked_groups(scope, filter).await?;
+    let inspector = call.gateway.node.inspector();
+    let found = inspector.parked_groups(scope, filter, by_pattern(&call)?).await?;
     let mut body = wire::ParkedGroups::default();
     (body.total, body.parked_lanes) = (found.groups.len(), found.lanes);
     body.ungrouped = found.lanes - found.groups.iter().map(|(.., group)| group.count).sum::<u64>();
@@ -71,7 +72,7 @@ pub(crate) async fn resume_all(gateway: Gateway, request: Request) -> Result<Res
     let mut body = wire::ResumedLanes::default();
     body.dry_run = call.query.strict_flag("dryRun")?;
     body.resumed = if body.dry_run {
-        inspector.parked_groups(scope, filter).await?.lanes
+        inspector.parked_groups(scope, filter, false).await?.lanes
     } else {
         inspector.resume_parked(scope, filter).await?
     };

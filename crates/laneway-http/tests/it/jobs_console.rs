@@ -46,6 +46,25 @@ async fn a_message_says_why_it_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ready_job_says_that_no_worker_serves_it() {
+    let broker = Broker::start().await;
+    let post = async |path: &str, body| broker.post(path, &body).await.json();
+    post("/v1/queues", json!({"name": "q"})).await;
+    let job = json!({"body": "a", "keep": "1h"});
+    let sent = post("/v1/queues/q/messages", json!({"messages": [job, job]})).await;
+    let page = format!("job?id={}", sent["messages"][1]["jobId"].as_str().unwrap());
+    let workers = "/v1/overview/workers?queue=q";
+    broker
+        .until(workers, |all| all["unattended"][0].is_object())
+        .await;
+    let unserved = "It waits for a worker, but none asks for the jobs of its queue.";
+    check_views(&broker, &[("jobs?queue=q", unserved), (&page, unserved)]).await;
+    post("/v1/queues/q/receive", json!({"maxMessages": 1})).await;
+    let html = broker.get("/console/views/jobs?queue=q").await.expect(200).body;
+    assert!(html.contains("Ready") && !html.contains(unserved), "{html}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failing_schedule_and_subscription_show_their_errors() {
     let broker = Broker::start().await;
     let post = async |path: &str, body| broker.post(path, &body).await.expect(201);

@@ -6,9 +6,9 @@ use laneway_core::ids::{DeadLetterId, PartitionId};
 use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-use crate::api::error_pattern::error_pattern;
 use crate::api::triage::{self, LetterId};
 use crate::hash::content_hash;
+use crate::stuck::pattern_key;
 
 /// A dead letter must match every condition that is set. Stored, so it never gains a field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ impl Predicate {
             && filter.error_contains.as_ref().is_none_or(is_in_error)
             && self
                 .error_group
-                .is_none_or(|key| key == error_group(origin, error) || key == pattern_group(origin, error))
+                .is_none_or(|key| key == error_group(origin, error) || key == pattern_key(origin, error))
     }
 }
 
@@ -91,10 +91,4 @@ impl From<&triage::Filter> for Predicate {
 /// The key of a [`triage::ErrorGroup`].
 pub(super) fn error_group(origin: &str, error: &str) -> u64 {
     content_hash(&[origin.as_bytes(), error.as_bytes()])
-}
-
-/// The key of a group by pattern. It differs from every [`error_group`], so a key alone says which dead
-/// letters it means. Only a cluster at feature level 8 issues one.
-pub(super) fn pattern_group(origin: &str, error: &str) -> u64 {
-    content_hash(&[origin.as_bytes(), error_pattern(error).as_bytes(), b"pattern"])
 }

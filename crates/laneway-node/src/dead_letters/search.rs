@@ -12,7 +12,7 @@ use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 
 use self::oldest::Oldest;
-use super::filter::{Predicate, error_group, pattern_group};
+use super::filter::{Predicate, error_group};
 use super::messages::MessageHolder;
 use super::{DeadLetters, Found, Holder, Kind, START};
 use crate::api::RequestError;
@@ -20,6 +20,7 @@ use crate::api::error_pattern::common_error;
 use crate::api::triage::{ErrorGroup, Filter, LetterId, SortKey};
 use crate::messages::leader::Leader;
 use crate::routing::AtLeader;
+use crate::stuck::pattern_key;
 
 /// Limit on the error groups of one partition. Further dead letters are counted but not grouped.
 const GROUPS_MAX: usize = 1_000;
@@ -165,7 +166,7 @@ impl Matches {
         self.last_failed = self.last_failed.max(Some(found.failed));
         self.add_key(search, (found.failed, found.id));
         let group_of = if search.by_pattern {
-            pattern_group
+            pattern_key
         } else {
             error_group
         };

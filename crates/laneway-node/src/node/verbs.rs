@@ -235,6 +235,7 @@ verbs! {
         222, level 3: crate::inspect::stuck::list::ListHeads => replicas,
         223, level 3: crate::inspect::stuck::parked::GroupParked => replicas,
         224, level 3: crate::inspect::stuck::parked::ResumeParked => replicas,
+        176, level 9: crate::inspect::stuck::parked::GroupParkedByPattern => replicas,
         225, level 3: lanes::controls::head::FindHead => replicas,
         226, level 3: lanes::controls::head::ReadHead => replicas,
         227, level 3: lanes::controls::head::ActOnHead => replicas,

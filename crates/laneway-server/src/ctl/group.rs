@@ -2,18 +2,17 @@
 
 use std::cmp::Reverse;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 use laneway_client::Client;
 use laneway_client::wire::group_rates::GroupRate;
 use laneway_client::wire::queues::Rate;
-use laneway_client::wire::{GroupDetail, GroupRow, SeekRequest, input};
+use laneway_client::wire::{GroupDetail, GroupRow, SeekRequest};
 
 use super::queues::{Limit, note_dropped_burst, rate_or_off, rate_text, reject_message_queue};
-use super::shown;
 use super::table::Table;
+use super::{shown, times};
 
 const LANES_SHOWN: usize = 20;
 
@@ -26,31 +25,18 @@ pub(super) enum Position {
 }
 
 impl FromStr for Position {
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match &*text.trim().to_lowercase() {
             "beginning" | "start" | "earliest" | "all" => Ok(Self::Beginning),
             "end" | "latest" | "now" | "new" => Ok(Self::End),
-            _ => time(text).map(Self::Time).or(Err(
-                "expected beginning, end, a time such as 2026-08-01T10:00Z, or an age such as 2h",
-            )),
+            _ if times::is_date(text) => times::time(text).map(Self::Time),
+            _ => times::time_or_age(text).map(Self::Time).map_err(|_| {
+                "expected beginning, end, a time such as 2026-08-01T10:00Z, or an age such as 2h".to_owned()
+            }),
         }
     }
-}
-
-/// Turns an age into a time. A date is left for the broker to parse.
-pub(super) fn time(text: &str) -> Result<String, &'static str> {
-    let text = text.trim();
-    if text.get(4..5) == Some("-") {
-        return Ok(text.to_owned());
-    }
-    // A bare number could be an offset, a year or a Unix time.
-    let age = Some(text.trim_end_matches(" ago")).filter(|age| age.ends_with(char::is_alphabetic));
-    let ms = age.and_then(|age| input::duration(age, Duration::from_millis(1)));
-    let ms = ms.ok_or("expected a time such as 2026-08-01T10:00Z, or an age such as 2h")?;
-    let at = SystemTime::now().checked_sub(Duration::from_millis(ms.unsigned_abs()));
-    Ok(humantime::format_rfc3339_micros(at.unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH)).to_string())
 }
 
 #[derive(Debug, Subcommand)]
@@ -82,7 +68,7 @@ pub(super) enum GroupCommand {
         /// Only this lane.
         #[arg(long, alias = "partition")]
         lane: Option<String>,
-        /// beginning, end, a time (UTC unless it has an offset), or an age such as 2h.
+        /// beginning, end, a time such as 2026-08-01T10:00Z, or an age such as 2h.
         #[arg(long, value_name = "POSITION")]
         to: Position,
     },

@@ -2,6 +2,7 @@
 
 mod actions;
 mod delete;
+mod holds;
 mod list;
 mod send;
 
@@ -17,6 +18,7 @@ use serde_json::value::RawValue;
 
 use self::actions::ActionArgs;
 use self::delete::{DeleteArgs, Kind};
+use self::holds::Holds;
 use self::list::{FilterArgs, ListArgs, seconds};
 use super::facts::add_facts;
 use super::retry::{POLL_INTERVAL, random_id, retrying};
@@ -184,7 +186,7 @@ impl JobCommand {
                     // Only a read without a wait says what holds the job back.
                     job = read(Duration::ZERO).await.unwrap_or(job);
                 }
-                let report = shown(json, &job, describe_job)?;
+                let report = show_job(client, &job, json).await?;
                 return match job.state {
                     JobState::Succeeded => Ok(report),
                     state if state.has_ended() => exit_with(&report, Exit::Unsuccessful(state.as_str())),
@@ -192,7 +194,7 @@ impl JobCommand {
                 };
             }
         };
-        shown(json, &job, describe_job)
+        show_job(client, &job, json).await
     }
 }
 
@@ -218,10 +220,14 @@ impl WorkflowCommand {
                 state,
                 paging,
             } => {
-                let page = client
-                    .step_jobs(id, step, *state, paging.limit, paging.cursor.as_deref())
-                    .await?;
-                return shown(json, &page, job_table);
+                let page = skip_empty_pages(paging, async |cursor| {
+                    client
+                        .step_jobs(id, step, *state, paging.limit, cursor.as_deref())
+                        .await
+                })
+                .await?;
+                let holds = Holds::read(client, &page.jobs, json).await;
+                return shown(json, &page, |page| job_table(page, &holds));
             }
             Self::Get { id } => client.workflow(id, Duration::ZERO).await?,
             Self::Cancel { id } => client.cancel_workflow(id).await?,
@@ -279,7 +285,24 @@ fn one_line(value: Option<&RawValue>) -> Option<String> {
     value.map(|value| value.get().replace(['\n', '\r', '\t'], " "))
 }
 
-fn describe_job(job: &Job) -> String {
+async fn show_job(client: &Client, job: &Job, json: bool) -> Result<String> {
+    let holds = Holds::read(client, std::slice::from_ref(job), json).await;
+    shown(json, job, |job| describe_job(job, &holds))
+}
+
+/// The broker ends a page once it has searched for long enough, even if nothing matched.
+async fn skip_empty_pages(
+    paging: &Paging,
+    read: impl AsyncFn(Option<String>) -> Result<JobPage, ClientError>,
+) -> Result<JobPage> {
+    let mut page = read(paging.cursor.clone()).await?;
+    while page.jobs.is_empty() && page.next_cursor.is_some() {
+        page = read(page.next_cursor).await?;
+    }
+    Ok(page)
+}
+
+fn describe_job(job: &Job, holds: &Holds) -> String {
     let cut = if job.arguments_truncated { "..." } else { "" };
     let arguments = job
         .arguments
@@ -305,7 +328,7 @@ fn describe_job(job: &Job) -> String {
                 "waiting for",
                 job.waiting_for.map(|wait| wait.as_str().to_owned()).as_ref(),
             ),
-            ("held by", job.held_by.as_ref()),
+            ("held by", holds.of(job).as_ref()),
             (
                 if job.sleeping { "sleeps until" } else { "due" },
                 job.due_at.as_ref(),
@@ -431,26 +454,19 @@ fn workflow_table(page: &WorkflowPage) -> String {
     table.to_string() + &more(page.next_cursor.as_deref())
 }
 
-fn job_table(page: &JobPage) -> String {
+fn job_table(page: &JobPage, holds: &Holds) -> String {
     let mut table = Table::new(["JOB", "QUEUE", "STATE", "ATTEMPTS", "RESULT", "ERROR"]);
     for job in &page.jobs {
         table.row([
             job.id.clone(),
             job.queue.clone(),
-            state_cell(job),
+            holds.state_cell(job),
             job.attempts.to_string(),
             one_line(job.result.as_deref()).unwrap_or_default(),
             job.error.clone().unwrap_or_default(),
         ]);
     }
     table.to_string() + &more(page.next_cursor.as_deref())
-}
-
-fn state_cell(job: &Job) -> String {
-    match &job.held_by {
-        Some(reason) => format!("{} ({reason})", job.state.as_str()),
-        None => job.state.as_str().to_owned(),
-    }
 }
 
 fn more(cursor: Option<&str>) -> String {

@@ -20,7 +20,7 @@ pub(super) enum LaneCommand {
     List {
         #[command(flatten)]
         filter: Filter,
-        /// parked, backoff, leased (in flight), ready (waiting), delayed, paused or exhausted.
+        /// parked, backoff, leased (in flight), ready, delayed, paused or exhausted.
         #[arg(long)]
         state: Option<String>,
         #[command(flatten)]

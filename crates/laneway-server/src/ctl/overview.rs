@@ -70,7 +70,7 @@ impl OverviewArgs {
 fn summary(overview: &OverviewReport) -> String {
     let load = &overview.load;
     let mut totals = format!(
-        "{} queue(s): {} waiting, {} in flight, {} dead letter(s)",
+        "{} queue(s): a backlog of {}, {} in flight, {} dead letter(s)",
         overview.queues, load.backlog, load.in_flight, load.dead_letters
     );
     for node in &overview.down_nodes {

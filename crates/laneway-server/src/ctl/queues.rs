@@ -88,7 +88,7 @@ pub(super) enum QueueCommand {
     /// List the live workers of a queue of either kind.
     #[command(after_help = "Example:\n  laneway ctl queue workers jobs")]
     Workers(AnyQueue),
-    /// List the groups, or tenants, of a standard queue, those with the most waiting messages first.
+    /// List the groups, or tenants, of a standard queue, those with the most ready messages first.
     #[command(after_help = "Example:\n  laneway ctl queue groups jobs")]
     Groups(groups::ListArgs),
     /// Pause, resume, limit or purge one group, or tenant, of a standard queue.
@@ -103,9 +103,9 @@ pub(super) enum QueueCommand {
         #[arg(long)]
         lane: Option<String>,
         /// Message queue: spare the messages that are in flight or delayed.
-        #[arg(long, conflicts_with = "lane")]
+        #[arg(long = "only-ready", visible_alias = "only-waiting", conflicts_with = "lane")]
         only_waiting: bool,
-        /// With --only-waiting, also delete the delayed messages and sleeping jobs.
+        /// With --only-ready, also delete the delayed messages and sleeping jobs.
         #[arg(long, requires = "only_waiting")]
         include_delayed: bool,
     },
@@ -308,7 +308,7 @@ async fn purge(
     let Some(queue) = which.message_queue(client).await? else {
         ensure!(
             scope == PurgeScope::All,
-            Exit::Usage("--only-waiting is for message queues")
+            Exit::Usage("--only-ready is for message queues")
         );
         let request = PurgeLanesRequest {
             partition: lane,

@@ -86,7 +86,7 @@ pub(super) struct SetArgs {
     /// Time after which a run's message expires.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     ttl: Option<u32>,
-    /// Standard queue: a run stores nothing while a message with this key is waiting or in flight.
+    /// Standard queue: a run stores nothing while a message with this key is not yet settled.
     #[arg(long, value_name = "KEY")]
     unique_key: Option<String>,
     /// Make each run a job, whose record lasts this long after its end.

@@ -30,7 +30,8 @@ impl<const N: usize> Table<N> {
 
 /// One line, no control characters: transaction ids and reasons come from anybody.
 pub(super) fn masked(text: &str) -> String {
-    text.replace(super::terminal::is_unsafe, "\u{fffd}")
+    let line = text.replace("\r\n", "\n").replace('\n', "\\n").replace('\t', " ");
+    line.replace(super::terminal::is_unsafe, "\u{fffd}")
 }
 
 fn cut(cell: &str) -> String {
@@ -69,14 +70,14 @@ mod tests {
     #[test]
     fn columns_are_aligned_and_control_characters_shown() {
         let mut table = Table::new(["A", "B"]);
-        table.row(["long cell".to_owned(), "x\ny".to_owned()]);
+        table.row(["long cell".to_owned(), "x\ny\r\n\tz\u{1b}".to_owned()]);
         table.row(["z".repeat(100), String::new()]);
         table.whole_row([String::new(), "w".repeat(100)]);
         let text = table.to_string();
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(lines.len(), 4);
         assert!(lines[3].ends_with(&"w".repeat(100)));
-        assert!(lines[1].ends_with("x\u{fffd}y"));
+        assert!(lines[1].ends_with("x\\ny\\n z\u{fffd}"));
         assert!(lines[2].ends_with('…'));
         assert_eq!(lines[0].find('B'), lines[1].find('x'));
     }

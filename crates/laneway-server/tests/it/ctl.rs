@@ -191,7 +191,8 @@ async fn control_characters_of_a_transaction_id_are_not_printed() {
     ];
     assert_eq!(texts.each_ref().map(|text| text.lines().count()), [3, 1, 1]);
     for text in texts {
-        assert!(text.contains('\u{fffd}') && !text.contains('\u{1b}'), "{text:?}");
+        let is_masked = text.contains("a\u{fffd}[2J") || text.contains("b\\nc");
+        assert!(is_masked && !text.contains('\u{1b}'), "{text:?}");
     }
     broker.stop();
 }

@@ -20,6 +20,7 @@ mod ctl;
 mod ctl_apply;
 mod ctl_groups;
 mod ctl_input;
+mod ctl_job_filters;
 mod ctl_job_queues;
 mod ctl_jobs;
 mod ctl_kinds;

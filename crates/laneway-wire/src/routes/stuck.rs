@@ -23,6 +23,11 @@ const SEARCH: Parameter = (
     "Text in the error or the lane's name, in any letter case.",
 );
 const GROUP: Parameter = ("group", Text, "Id of an error group.");
+const GROUP_BY: Parameter = (
+    "groupBy",
+    Text,
+    "error, or pattern to ignore the ids and numbers in errors, which needs feature level 9. Default: error.",
+);
 const STATE: Parameter = (
     "state",
     Text,
@@ -53,7 +58,8 @@ macro_rules! stuck_routes { ($expand:ident) => { $expand! {
         doc("List stuck lanes and blocked FIFO groups")
             .query(&[KIND, QUEUE, STATE, SEARCH, GROUP, LIMIT, SKIP]).json::<StuckLanes>();
     get "/v1/lanes/parked" => inspect::stuck::parked, QueuesList, "inspect",
-        doc("Group parked lanes by error").query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, SKIP]).json::<ParkedGroups>();
+        doc("Group parked lanes by error")
+            .query(&[KIND, QUEUE, SEARCH, GROUP, GROUP_BY, LIMIT, SKIP]).json::<ParkedGroups>();
     post "/v1/lanes/parked/resume" => inspect::stuck::resume_all, RedrivesStart, "replay",
         doc("Resume all parked lanes that match")
             .query(&[KIND, QUEUE, SEARCH, GROUP, UNTIL, DRY_RUN]).json::<ResumedLanes>();

@@ -14,16 +14,18 @@ use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position};
 use laneway_core::partition::PartitionMachine;
 use laneway_core::reply::Reply;
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
 use serde::{Deserialize, Serialize};
 
 use crate::api::RequestError;
+use crate::api::error_pattern::common_error;
 use crate::api::triage::ErrorGroup;
 use crate::inspect::{Inspector, Kind, Scope};
 use crate::routing::join::join_all;
 use crate::routing::{AtLeader, refused};
-use crate::stuck::{Stepped, StuckFilter, group_key, in_steps};
+use crate::stuck::{Stepped, StuckFilter, group_key, in_steps, pattern_key};
 
 /// Parked lanes visited in one turn of the partition's actor, and resumed in one step.
 const LANES_PER_STEP: usize = 256;
@@ -45,11 +47,18 @@ impl Inspector {
         &'a self,
         scope: Scope<'a>,
         filter: StuckFilter,
+        by_pattern: bool,
     ) -> BoxFuture<'a, Result<ParkedGroups, RequestError>> {
         Box::pin(async move {
             let queues = self.queues_with_heads(scope).await?;
             let selection = Selection::new(queues.keys(), filter);
-            let parts = self.router.ask_all(GroupParked(selection)).await?;
+            let parts = if by_pattern {
+                let what = "grouping parked lanes by pattern";
+                self.router.require_level(FeatureLevel::RELEASE_0_9, what).await?;
+                self.router.ask_all(GroupParkedByPattern(selection)).await?
+            } else {
+                self.router.ask_all(GroupParked(selection)).await?
+            };
             let mut all = Tally::default();
             for part in parts {
                 all.lanes += part.lanes;
@@ -126,6 +135,9 @@ impl Selection {
     }
 }
 
+/// The key of the group for an origin and an error.
+type KeyOf = fn(&str, &str) -> u64;
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tally {
     lanes: u64,
@@ -134,9 +146,9 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    fn add(&mut self, lane: ParkedLane<'_>, origin: &str) {
+    fn add(&mut self, lane: ParkedLane<'_>, origin: &str, key_of: KeyOf) {
         let (error, at) = (&lane.parked.error, lane.parked.at);
-        let key = (lane.queue, group_key(origin, error));
+        let key = (lane.queue, key_of(origin, error));
         self.lanes += 1;
         self.last_parked = self.last_parked.max(Some(at));
         if self.groups.len() < GROUPS_MAX || self.groups.contains_key(&key) {
@@ -154,6 +166,9 @@ impl Tally {
     fn add_group(&mut self, key: (QueueId, u64), group: ErrorGroup) {
         if let Some(sum) = self.groups.get_mut(&key) {
             sum.count += group.count;
+            if sum.error != group.error {
+                sum.error = common_error(&sum.error, &group.error);
+            }
             (sum.first, sum.last) = (sum.first.min(group.first), sum.last.max(group.last));
         } else {
             self.groups.insert(key, group);
@@ -169,13 +184,39 @@ impl AtLeader for GroupParked {
     type Answer = Tally;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Tally, RequestError> {
+        self.0.tally(replicas, group, group_key).await
+    }
+}
+
+/// Needs feature level 9.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GroupParkedByPattern(Arc<Selection>);
+
+impl AtLeader for GroupParkedByPattern {
+    const WRITES: bool = false;
+    type Answer = Tally;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Tally, RequestError> {
+        self.0.tally(replicas, group, pattern_key).await
+    }
+}
+
+impl Selection {
+    async fn tally(
+        self: Arc<Self>,
+        replicas: &Replicas,
+        group: PartitionId,
+        key_of: KeyOf,
+    ) -> Result<Tally, RequestError> {
         let partition = replicas.own_partition(group)?;
         partition.read_index().await?;
         let (mut tally, mut next) = (Tally::default(), Some(LaneId(0)));
         while let Some(from) = next {
-            let selection = Arc::clone(&self.0);
+            let selection = Arc::clone(&self);
             let step = partition.look(move |running| {
-                let next = selection.step(&running.machine, from, |lane, origin| tally.add(lane, origin));
+                let next = selection.step(&running.machine, from, |lane, origin| {
+                    tally.add(lane, origin, key_of)
+                });
                 (tally, next)
             });
             (tally, next) = step.await?;

@@ -8,10 +8,10 @@ use laneway_client::wire::dead_letters::{BulkRequest, BulkTask, BulkTasks};
 use laneway_client::wire::queues::RedriveStatus;
 use laneway_client::{Client, ClientError};
 
-use crate::ctl::group::time;
 use crate::ctl::retry::{POLL_INTERVAL, retrying};
 use crate::ctl::table::{Table, masked};
 use crate::ctl::terminal::{confirm, note, progress};
+use crate::ctl::times;
 use crate::ctl::{fail_after_printing, shown};
 
 /// `dlq list` heads a message queue's tenants GROUP, but --group has always meant the origin.
@@ -34,10 +34,10 @@ pub(crate) struct BulkArgs {
     #[arg(long, value_name = "ID")]
     error_group: Option<String>,
     /// Only failures since a time, or an age such as 2h.
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = times::time_or_age)]
     since: Option<String>,
     /// Only failures up to a time or an age.
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = times::time_or_age)]
     until: Option<String>,
     /// Messages per second [default: 500].
     #[arg(long, value_parser = clap::value_parser!(i64).range(1..=100_000))]
@@ -89,8 +89,9 @@ impl BulkArgs {
         let (total, newest) = (bulk.task.total, bulk.task.newest_failed_at.clone());
         if !self.dry_run && !yes && total > 0 {
             confirm(&format!(
-                "This will {} {total} dead letter(s) of {queue:?}. Continue?",
-                verb(action)
+                "This will {} {total} dead letter(s) of {queue:?}{}. Continue?",
+                verb(action),
+                times::describe_range(self.since.as_deref(), self.until.as_deref())
             ))?;
             // Act only on what was confirmed.
             (request.to, request.expect_count, request.dry_run) = (newest, Some(total), None);

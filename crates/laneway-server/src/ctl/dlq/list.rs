@@ -15,11 +15,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::letters::Holder;
-use crate::ctl::group::time;
 use crate::ctl::queues::only_message_queue;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
 use crate::ctl::terminal::{Exit, note};
+use crate::ctl::times;
 
 /// Most dead letters skipped by a listing; the broker's limit.
 const DEAD_LETTERS_SKIPPED_MAX: u32 = 1_000_000_000;
@@ -55,10 +55,10 @@ pub(crate) struct ListArgs {
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new(), requires = "queue", conflicts_with_all = ["group", "lane", "since", "until"])]
     error_group: Option<String>,
     /// Only failures in lane queues since a time, or an age such as 2h.
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = times::time_or_age)]
     since: Option<String>,
     /// Only failures in lane queues up to a time or an age.
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = times::time_or_age)]
     until: Option<String>,
     /// Maximum number of rows in each table.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]

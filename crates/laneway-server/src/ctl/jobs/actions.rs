@@ -1,16 +1,19 @@
 //! `laneway ctl job count`, and `cancel`, `run-now` and `replay` by a filter.
 
-use anyhow::{Result, bail};
+use std::cell::Cell;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use indicatif::ProgressBar;
-use laneway_client::wire::workflows::MatchedJobs;
+use laneway_client::wire::workflows::{JobState, MatchedJobs};
 use laneway_client::{Client, ClientError, JobAction, JobQuery};
 use serde_json::json;
 
 use super::list::FilterArgs;
 use crate::ctl::retry::retrying;
-use crate::ctl::shown;
 use crate::ctl::terminal::{self, Exit};
+use crate::ctl::{shown, times};
 
 #[derive(Debug, Args)]
 pub(crate) struct ActionArgs {
@@ -27,8 +30,20 @@ pub(crate) struct ActionArgs {
 #[derive(Clone, Copy)]
 enum Pass {
     Count,
+    /// A count after an action.
+    Recount,
     DryRun(JobAction),
     Act(JobAction),
+}
+
+/// The sum of a pass's batches.
+#[derive(Default)]
+struct Total {
+    matched: u64,
+    done: u64,
+    newest_at: Option<String>,
+    /// A request failed, so `done` may lack some of the jobs that it changed.
+    was_interrupted: bool,
 }
 
 pub(super) async fn count(filter: &FilterArgs, client: &Client, json: bool) -> Result<String> {
@@ -61,12 +76,12 @@ impl ActionArgs {
         let count = total.matched;
         if !self.dry_run && count > 0 {
             if !yes {
-                terminal::confirm(&format!("This will {verb} {count} {what}. Continue?"))?;
+                let range = times::describe_range(query.since.as_deref(), query.until.as_deref());
+                terminal::confirm(&format!("This will {verb} {count} {what}{range}. Continue?"))?;
             }
             // Jobs that come after the count are not among those that the user agreed to.
-            query.until = total.newest_at;
-            let bar = terminal::progress_of("jobs", Some(count));
-            total = Pass::Act(action).run(client, query, &bar).await?;
+            query.until = total.newest_at.take();
+            total.done = act(action, client, query, count).await?;
         }
         let (done, left) = (total.done, count.saturating_sub(total.done));
         let report = json!({"matched": count, "done": done, "dryRun": self.dry_run});
@@ -78,29 +93,80 @@ impl ActionArgs {
     }
 }
 
+/// Acts on `count` jobs, and returns how many it changed, also in batches whose responses were lost.
+async fn act(action: JobAction, client: &Client, mut query: JobQuery, count: u64) -> Result<u64> {
+    let start = match action {
+        JobAction::Cancel => after_last_cancellation(client).await?,
+        _ => None,
+    };
+    let bar = terminal::progress_of("jobs", Some(count));
+    let total = Pass::Act(action).run(client, query.clone(), &bar).await?;
+    let most = count.saturating_sub(total.matched - total.done);
+    if total.done >= most {
+        return Ok(total.done);
+    }
+    if action != JobAction::Cancel {
+        // Only the same action, or the end of a backoff, takes a job out of these filters.
+        return Ok(if total.was_interrupted { most } else { total.done });
+    }
+    // The jobs that no batch mentioned were cancelled, or have ended by themselves.
+    (query.state, query.since, query.until) = (Some(JobState::Cancelled), start, None);
+    let recount = Pass::Recount.run(client, query, &ProgressBar::hidden()).await;
+    let context = || {
+        format!(
+            "cancelled at least {} job(s), but could not count the others",
+            total.done
+        )
+    };
+    Ok(recount.with_context(context)?.matched.clamp(total.done, most))
+}
+
+/// A time that divides the project's past cancellations from later ones, by the broker's clock. `None` if
+/// there were none.
+async fn after_last_cancellation(client: &Client) -> Result<Option<String>> {
+    let mut query = JobQuery::default();
+    query.state = Some(JobState::Cancelled);
+    loop {
+        let batch = retrying(|| client.count_jobs(&query)).await?;
+        if let Some(last) = batch.newest_at {
+            let next = humantime::parse_rfc3339(&last)? + Duration::from_micros(1);
+            return Ok(Some(humantime::format_rfc3339_micros(next).to_string()));
+        }
+        query.cursor = batch.next_cursor;
+        if query.cursor.is_none() {
+            return Ok(None);
+        }
+    }
+}
+
 impl Pass {
     async fn batch(self, client: &Client, query: &JobQuery) -> Result<MatchedJobs, ClientError> {
         match self {
-            Self::Count => client.count_jobs(query).await,
+            Self::Count | Self::Recount => client.count_jobs(query).await,
             Self::DryRun(action) => client.act_on_jobs(action, query, true).await,
             Self::Act(action) => client.act_on_jobs(action, query, false).await,
         }
     }
 
-    /// The sum of all batches.
-    async fn run(self, client: &Client, mut query: JobQuery, bar: &ProgressBar) -> Result<MatchedJobs> {
-        let (mut total, acts) = (MatchedJobs::default(), matches!(self, Self::Act(_)));
+    async fn run(self, client: &Client, mut query: JobQuery, bar: &ProgressBar) -> Result<Total> {
+        let (mut total, acts) = (Total::default(), matches!(self, Self::Act(_)));
+        let has_failed = Cell::new(false);
         loop {
             // The first request is not retried, so that a wrong address fails at once.
-            let batch = if acts || query.cursor.is_some() {
-                retrying(|| self.batch(client, &query)).await
+            let batch = if acts || matches!(self, Self::Recount) || query.cursor.is_some() {
+                let request = || async {
+                    self.batch(client, &query)
+                        .await
+                        .inspect_err(|_| has_failed.set(true))
+                };
+                retrying(request).await
             } else {
                 self.batch(client, &query).await
             };
             if acts && batch.is_err() {
                 bar.finish_and_clear();
                 terminal::note(&format!(
-                    "stopped after {} job(s); run it again to continue",
+                    "stopped after at least {} job(s); run it again to continue",
                     total.done
                 ));
             }
@@ -111,6 +177,7 @@ impl Pass {
             bar.set_position(total.matched);
             query.cursor = batch.next_cursor;
             if query.cursor.is_none() {
+                total.was_interrupted = has_failed.get();
                 return Ok(total);
             }
         }

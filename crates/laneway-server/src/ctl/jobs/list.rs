@@ -5,10 +5,11 @@ use clap::Args;
 use laneway_client::wire::workflows::{JobNames, JobPage, JobState, Percentiles};
 use laneway_client::{Client, JobQuery};
 
-use super::{Paging, more, state_cell};
+use super::holds::Holds;
+use super::{Paging, more, skip_empty_pages};
 use crate::ctl::overview::gap_lines;
-use crate::ctl::shown;
 use crate::ctl::table::Table;
+use crate::ctl::{shown, times};
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct FilterArgs {
@@ -24,14 +25,15 @@ pub(crate) struct FilterArgs {
     /// Only those whose error contains this text, in any case.
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
-    /// Only those that are waiting, ready, running, succeeded, failed, cancelled or skipped.
+    /// Only those that are waiting (for a time, a retry or a step), ready (due, also if paused), running,
+    /// succeeded, failed, cancelled or skipped.
     #[arg(long)]
     state: Option<JobState>,
     /// Only those that ended, or else were sent, within an age such as 24h or since an RFC 3339 time.
-    #[arg(long, value_name = "WHEN")]
+    #[arg(long, value_name = "WHEN", value_parser = times::time_or_seconds)]
     since: Option<String>,
     /// Only those that ended, or else were sent, at least an age such as 1h ago or up to an RFC 3339 time.
-    #[arg(long, value_name = "WHEN")]
+    #[arg(long, value_name = "WHEN", value_parser = times::time_or_seconds)]
     until: Option<String>,
 }
 
@@ -55,9 +57,14 @@ pub(crate) struct ListArgs {
 
 impl ListArgs {
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
-        let mut query = self.filter.query();
-        query.cursor.clone_from(&self.paging.cursor);
-        shown(json, &client.jobs(&query, self.paging.limit).await?, job_table)
+        let page = skip_empty_pages(&self.paging, async |cursor| {
+            let mut query = self.filter.query();
+            query.cursor = cursor;
+            client.jobs(&query, self.paging.limit).await
+        })
+        .await?;
+        let holds = Holds::read(client, &page.jobs, json).await;
+        shown(json, &page, |page| job_table(page, &holds))
     }
 }
 
@@ -65,14 +72,14 @@ pub(super) fn seconds(seconds: f64) -> String {
     format!("{seconds:.3}s")
 }
 
-fn job_table(page: &JobPage) -> String {
+fn job_table(page: &JobPage, holds: &Holds) -> String {
     let mut table = Table::new(["JOB", "QUEUE", "NAME", "STATE", "ATTEMPTS", "AT", "TOOK", "ERROR"]);
     for job in &page.jobs {
         table.row([
             job.id.clone(),
             job.queue.clone(),
             job.name.clone().unwrap_or_default(),
-            state_cell(job),
+            holds.state_cell(job),
             job.attempts.to_string(),
             job.ended_at.as_ref().unwrap_or(&job.sent_at).clone(),
             job.duration.map(seconds).unwrap_or_default(),
@@ -98,7 +105,7 @@ fn name_table(all: &JobNames) -> String {
         "SUCCEEDED",
         "FAILED",
         "CANCELLED",
-        "WAITED (MEDIAN / P95)",
+        "TO START (MEDIAN / P95)",
         "RAN (MEDIAN / P95)",
         "FAILED ATTEMPTS",
         "FAILING SINCE",

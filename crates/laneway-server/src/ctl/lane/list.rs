@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::Args;
-use laneway_client::{Client, StuckQuery};
+use laneway_client::{Client, ClientError, StuckQuery};
 
 use super::KindArg;
 use crate::ctl::table::Table;
@@ -86,24 +86,28 @@ pub(super) async fn stuck(
 }
 
 pub(super) async fn parked(client: &Client, filter: &Filter, paging: &Paging, json: bool) -> Result<String> {
-    shown(
-        json,
-        &client.parked_groups(&filter.query(Some(paging))).await?,
-        |page| {
-            let mut table = Table::new(["ERROR GROUP", "QUEUE", "ORIGIN", "LANES", "LAST PARKED", "ERROR"]);
-            for group in &page.groups {
-                table.row([
-                    group.id.clone(),
-                    group.queue.clone(),
-                    group.origin.clone(),
-                    group.count.to_string(),
-                    group.last_failed_at.clone(),
-                    group.error.clone(),
-                ]);
-            }
-            table.to_string() + &paging.footer(page.total as u64)
-        },
-    )
+    let query = filter.query(Some(paging));
+    let page = match client.parked_pattern_groups(&query).await {
+        // An older broker rejects the parameter, and a newer one needs feature level 9 for it.
+        Err(ClientError::Refused(refusal)) if matches!(refusal.status, 400 | 409) => {
+            client.parked_groups(&query).await?
+        }
+        page => page?,
+    };
+    shown(json, &page, |page| {
+        let mut table = Table::new(["ERROR GROUP", "QUEUE", "ORIGIN", "LANES", "LAST PARKED", "ERROR"]);
+        for group in &page.groups {
+            table.row([
+                group.id.clone(),
+                group.queue.clone(),
+                group.origin.clone(),
+                group.count.to_string(),
+                group.last_failed_at.clone(),
+                group.error.clone(),
+            ]);
+        }
+        table.to_string() + &paging.footer(page.total as u64)
+    })
 }
 
 pub(super) async fn resume_all(

@@ -64,12 +64,14 @@ fn add_progress(text: &mut String, progress: &MessageProgress) {
         Some(reason) => Some(reason.as_str()),
         None => (progress.state == "waiting").then_some("a worker"),
     };
+    // The field keeps its old word, which for a job means that it is not yet due.
+    let state = progress.state.replace("waiting", "ready");
     let attempts = (progress.attempts > 0).then(|| progress.attempts.to_string());
     add_facts(
         text,
         &[
             ("group", progress.consumer_group.as_ref()),
-            ("state", Some(&progress.state)),
+            ("state", Some(&state)),
             ("waits for", waits_for.map(str::to_owned).as_ref()),
             ("due", progress.available_at.as_ref()),
             ("lease ends", progress.lease_expires_at.as_ref()),

@@ -13,7 +13,7 @@ use crate::ctl::table::{Table, masked};
 pub(crate) struct LanesArgs {
     /// Queue name.
     pub(super) queue: String,
-    /// stuck, idle, ready (waiting), leased (in flight), backoff, delayed, paused or exhausted.
+    /// stuck, idle, ready, leased (in flight), backoff, delayed, paused or exhausted.
     #[arg(long)]
     state: Option<String>,
     /// Only this consumer group.

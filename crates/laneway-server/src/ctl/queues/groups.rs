@@ -64,7 +64,7 @@ pub(crate) enum GroupCommand {
         #[arg(long, conflicts_with_all = ["rate", "max_in_flight"])]
         no_limits: bool,
     },
-    /// Delete one group's waiting messages. Those that are in flight or delayed stay.
+    /// Delete one group's ready messages. Those that are in flight or delayed stay.
     Purge(Which),
 }
 
@@ -101,7 +101,7 @@ impl GroupCommand {
         };
         let count = client.message_queue(queue).describe_group(group).await?.waiting;
         Ok(Some(format!(
-            "Delete {count} waiting message(s) of the group {group:?} in {queue:?}?"
+            "Delete {count} ready message(s) of the group {group:?} in {queue:?}?"
         )))
     }
 
@@ -151,7 +151,7 @@ impl GroupCommand {
 fn describe_page(page: &QueueGroupPage) -> String {
     let mut table = Table::new([
         "GROUP",
-        "WAITING",
+        "READY",
         "IN FLIGHT",
         "DELAYED",
         "OLDEST",

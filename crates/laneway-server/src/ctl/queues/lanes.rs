@@ -145,7 +145,7 @@ pub(super) fn table(list: &QueueList<'_>) -> String {
         "QUEUE",
         "LANES",
         "MESSAGES",
-        "WAITING",
+        "READY",
         "IN FLIGHT",
         "COMPLETED",
         "DEAD",
@@ -175,7 +175,7 @@ fn summary(page: &LaneQueuePage<'_>) -> String {
         .as_ref()
         .map(|cursor| format!("; for the next page, add --cursor {cursor}"));
     format!(
-        "showing {} of {} lanes{}\nin all lanes: {} message(s), {} waiting, {} in flight, {} completed, {} dead, {} KiB\n",
+        "showing {} of {} lanes{}\nin all lanes: {} message(s), {} ready, {} in flight, {} completed, {} dead, {} KiB\n",
         queue.partitions.len(),
         page.queue.partition_count,
         next.unwrap_or_default(),
@@ -199,7 +199,7 @@ fn describe(page: &LaneQueuePage<'_>) -> String {
         "LANE",
         "ID",
         "MESSAGES",
-        "WAITING",
+        "READY",
         "IN FLIGHT",
         "COMPLETED",
         "DEAD",

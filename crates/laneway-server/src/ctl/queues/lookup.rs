@@ -200,7 +200,7 @@ pub(super) fn table(queues: &[Queue]) -> String {
     let mut table = Table::new([
         "MESSAGE QUEUE",
         "TYPE",
-        "WAITING",
+        "READY",
         "IN FLIGHT",
         "DELAYED",
         "DEAD",

@@ -46,7 +46,7 @@ pub(crate) enum MessageCommand {
     Peek {
         /// Queue name or id.
         queue: String,
-        /// Only waiting messages (visible), those in flight (in-flight), or delayed ones (delayed).
+        /// Only ready messages (visible), those in flight (in-flight), or delayed ones (delayed).
         #[arg(long)]
         state: Option<MessageState>,
         /// Most messages, up to 100.

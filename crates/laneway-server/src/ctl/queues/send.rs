@@ -25,10 +25,10 @@ pub(crate) struct SendArgs {
     /// Standard queue: 0 (the default) to 9, which is delivered first.
     #[arg(long)]
     priority: Option<u8>,
-    /// Standard queue: a single BODY is a duplicate while a message with this key is waiting or in flight.
+    /// Standard queue: a single BODY is a duplicate while a message with this key is not yet settled.
     #[arg(long, value_name = "KEY")]
     unique_key: Option<String>,
-    /// ignore (the default), or replace the waiting message's body and time.
+    /// ignore (the default), or replace the stored message's body and time.
     #[arg(long, value_name = "ACTION", requires = "unique_key")]
     on_duplicate: Option<OnDuplicate>,
     /// Time after which a message expires, counted from when it is due.
@@ -54,7 +54,7 @@ pub(crate) struct Due {
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     pub(crate) delay: Option<u32>,
     /// Deliver at this time, such as 2027-08-01T10:00:00Z.
-    #[arg(long, value_name = "TIME", visible_alias = "at")]
+    #[arg(long, value_name = "TIME", visible_alias = "at", value_parser = crate::ctl::times::time)]
     pub(crate) deliver_at: Option<String>,
 }
 

@@ -1,0 +1,135 @@
+//! The times and ages that flags take. A value that has two plausible meanings is refused.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jiff::civil::DateTime;
+use jiff::tz::{Offset, TimeZone};
+use laneway_archive::{format_time, parse_time};
+use laneway_client::wire::input::duration;
+
+/// A larger number of seconds, from 116 days on, is more likely a Unix time than an age.
+const BARE_SECONDS_MAX: i64 = 10_000_000;
+
+/// A time for the broker to parse, which reads one without a zone as UTC.
+pub(super) fn time(text: &str) -> Result<String, String> {
+    time_in(text.trim(), &TimeZone::try_system().unwrap_or(TimeZone::UTC))
+}
+
+/// A time, or an age that the broker counts back from its own clock.
+pub(super) fn time_or_seconds(text: &str) -> Result<String, String> {
+    match text.trim().parse::<i64>() {
+        Ok(seconds) if seconds > BARE_SECONDS_MAX => Err(match jiff::Timestamp::from_second(seconds) {
+            Ok(time) => format!("a number is an age in seconds: write {time} for that Unix time, or an age with its unit, such as 200d"),
+            Err(_) => "a number is an age in seconds: write a time such as 2026-08-01T10:00Z, or an age with its unit, such as 200d".to_owned(),
+        }),
+        _ => time(text),
+    }
+}
+
+/// A time, or an age with its unit, which becomes a time.
+pub(super) fn time_or_age(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    if is_date(text) {
+        return time(text);
+    }
+    // A bare number could be an offset, a year or a Unix time.
+    let age = Some(text.trim_end_matches(" ago")).filter(|age| age.ends_with(char::is_alphabetic));
+    let ms = age.and_then(|age| duration(age, Duration::from_millis(1)));
+    let ms = ms.ok_or("expected a time such as 2026-08-01T10:00Z, or an age such as 2h")?;
+    Ok(humantime::format_rfc3339_micros(ago(Duration::from_millis(ms.unsigned_abs()))).to_string())
+}
+
+pub(super) fn is_date(text: &str) -> bool {
+    text.trim().get(4..5) == Some("-")
+}
+
+/// For a prompt: the bounds as they were understood, with a leading space unless there are none.
+pub(super) fn describe_range(since: Option<&str>, until: Option<&str>) -> String {
+    let bounds = [("since", since), ("until", until)].into_iter();
+    bounds
+        .filter_map(|(word, text)| Some(format!(" {word} {}", describe(text?))))
+        .collect()
+}
+
+fn describe(text: &str) -> String {
+    if let Some(seconds) = duration(text, Duration::from_secs(1)) {
+        let age = Duration::from_secs(seconds.unsigned_abs());
+        let time = humantime::format_rfc3339_seconds(ago(age));
+        return format!("{time} ({} ago)", humantime::format_duration(age));
+    }
+    let zoned = zoneless(text).map_or_else(|| text.to_owned(), |time| format!("{time}Z"));
+    parse_time(&zoned).map_or_else(
+        |_| text.to_owned(),
+        |time| format_time(time).replace(".000Z", "Z"),
+    )
+}
+
+fn time_in(text: &str, zone: &TimeZone) -> Result<String, String> {
+    let local = zoneless(text).and_then(|time| zone.to_zoned_datetime(time).ok());
+    match local.filter(|local| local.offset() != Offset::UTC) {
+        None => Ok(text.to_owned()),
+        Some(local) => Err(format!(
+            "it has no zone, and this machine's is not UTC: write {}Z for UTC, or {} for local time",
+            local.datetime(),
+            local.timestamp().display_with_offset(local.offset())
+        )),
+    }
+}
+
+/// `None` unless it is a date or time without a zone.
+fn zoneless(text: &str) -> Option<DateTime> {
+    let clock = text.split_once(['T', 't', ' ']).map_or("", |(_, clock)| clock);
+    let has_zone = clock.contains(['Z', 'z', '+', '-', ' ']);
+    text.parse().ok().filter(|_| is_date(text) && !has_zone)
+}
+
+fn ago(age: Duration) -> SystemTime {
+    let time = SystemTime::now().checked_sub(age);
+    time.unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_needs_a_zone_unless_the_local_one_reads_it_as_utc() {
+        let london = TimeZone::get("Europe/London").unwrap();
+        for text in ["2026-08-01", "2026-08-01 10:00", "2026-08-01t10:00:00.5"] {
+            assert!(time_in(text, &TimeZone::UTC).is_ok(), "{text}");
+            assert!(time_in(text, &london).is_err(), "{text}");
+        }
+        for text in [
+            "2026-01-01T10:00",
+            "2026-08-01T10:00Z",
+            "2026-08-01T10:00-05:00",
+            "2026-08-01 10:00 UTC",
+            "2h",
+        ] {
+            assert_eq!(time_in(text, &london).as_deref(), Ok(text));
+        }
+        let error = time_in("2026-08-01 10:00", &london).unwrap_err();
+        assert!(error.ends_with("2026-08-01T10:00:00Z for UTC, or 2026-08-01T10:00:00+01:00 for local time"));
+    }
+
+    #[test]
+    fn a_unix_time_is_no_age() {
+        assert!(time_or_seconds("10000000").is_ok() && time_or_seconds("20000000s").is_ok());
+        assert!(time_or_seconds("10000001").is_err() && time_or_seconds("1799000000000").is_err());
+        assert!(
+            time_or_seconds("1799000000")
+                .unwrap_err()
+                .contains("2027-01-03T18:13:20Z")
+        );
+    }
+
+    #[test]
+    fn bounds_are_described_in_utc() {
+        assert_eq!(
+            describe_range(Some("2026-08-01"), Some("2026-08-01 12:00+02:00")),
+            " since 2026-08-01T00:00:00Z until 2026-08-01T10:00:00Z"
+        );
+        assert!(describe_range(None, Some("7200")).ends_with("Z (2h ago)"));
+        assert_eq!(describe_range(None, None), "");
+    }
+}

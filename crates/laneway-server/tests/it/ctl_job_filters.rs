@@ -1,0 +1,143 @@
+//! Finding jobs and acting on them with `laneway ctl`: times, empty pages, and counts after a lost response.
+
+use serde_json::json;
+
+use crate::broker::eventually;
+use crate::ctl_lanes::Ctl;
+use crate::proxy::{Action, Proxy};
+
+fn with_jobs(count: usize) -> Ctl {
+    let ctl = Ctl::start();
+    ctl.ok("queue create dead");
+    ctl.ok("queue create q --dlq dead --max-receives 2");
+    ctl.ok(&format!("queue send q --keep 1h{}", " x".repeat(count)));
+    ctl
+}
+
+#[test]
+fn ambiguous_times_are_refused_and_a_prompt_shows_the_others() {
+    let ctl = with_jobs(1);
+    let in_zone = |zone: &str, line: &str| {
+        let output = ctl.command(line).env("TZ", zone).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    assert!(
+        ctl.run(2, "job cancel --yes --since 1799000000", "")
+            .contains("Unix time")
+    );
+    for line in [
+        "job cancel --yes --until",
+        "job list --since",
+        "dlq discard --queue q --since",
+        "dlq list --until",
+        "audit --since",
+        "group seek g --queue q --to",
+        "queue send q x --at",
+    ] {
+        let (code, error) = in_zone("Asia/Tokyo", &format!("{line} 2026-08-01T10:00"));
+        assert!(
+            code == Some(2) && error.contains("10:00:00+09:00"),
+            "{line}: {error}"
+        );
+    }
+    for (zone, time) in [
+        ("UTC", "2020-08-01T01:00"),
+        ("Asia/Tokyo", "2020-08-01T10:00+09:00"),
+    ] {
+        let (_, prompt) = in_zone(zone, &format!("job cancel --since {time}"));
+        assert!(
+            prompt.contains("cancel 1 job(s) since 2020-08-01T01:00:00Z."),
+            "{prompt}"
+        );
+    }
+    assert_eq!(ctl.ok("job count --since 3600 --state ready"), "1\n");
+}
+
+#[test]
+fn a_ready_job_says_that_it_has_no_worker() {
+    let ctl = with_jobs(2);
+    eventually(|| ctl.ok("job list").contains("ready (no worker)").then_some(()));
+    let id = ctl.json("job list")["jobs"][0]["id"].take();
+    let get = format!("job get {}", id.as_str().unwrap());
+    assert!(ctl.ok(&get).contains("held by      no worker"));
+    ctl.ok("queue receive q --max 1");
+    assert!(!ctl.ok("job list").contains("no worker"));
+    assert_eq!(ctl.json("queue purge q --only-ready")["purged"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_skips_empty_pages() {
+    let ctl = with_jobs(1);
+    let empty = json!({"jobs": [], "nextCursor": format!("{}.{}", u64::MAX, ctl.json("job list")["jobs"][0]["id"].as_str().unwrap())});
+    let is_first = |text: &str| text.starts_with("GET /v1/jobs?") && !text.contains("cursor=");
+    let fault = move |text: &str| is_first(text).then(|| Action::Respond(200, empty.to_string()));
+    let url = Proxy::faulty(&ctl.broker.url, fault).await;
+    let page = ctl.json(&format!("--url {url} job list"));
+    assert_eq!(page["jobs"].as_array().unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_are_counted_although_the_response_to_their_batch_is_lost() {
+    let ctl = with_jobs(5);
+    // An earlier cancellation must not count.
+    ctl.ok(&format!(
+        "job cancel {}",
+        ctl.json("job list")["jobs"][0]["id"].as_str().unwrap()
+    ));
+    let fail_all = || {
+        for _ in 0..4 {
+            let receipt = ctl.json("queue receive q --max 1 --wait 20s")["messages"][0]["receipt"].take();
+            ctl.ok(&format!("queue nack q {} --delay 1h", receipt.as_str().unwrap()));
+        }
+    };
+    let act = async |verb: &str| {
+        let mut is_lost = false;
+        let fault = move |text: &str| {
+            let acts = text.starts_with("POST /v1/job-actions") && !text.contains("dryRun");
+            (acts && !std::mem::replace(&mut is_lost, true)).then_some(Action::LoseResponse)
+        };
+        let url = Proxy::faulty(&ctl.broker.url, fault).await;
+        ctl.ok(&format!("--url {url} job {verb} --queue q --yes"))
+    };
+    fail_all();
+    assert_eq!(act("run-now").await, "ended 4 job backoff(s)\n");
+    fail_all();
+    eventually(|| (ctl.ok("job count --state failed") == "4\n").then_some(()));
+    assert_eq!(act("replay").await, "replayed 4 dead job(s)\n");
+    assert_eq!(act("cancel").await, "cancelled 4 job(s)\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_succeeds_before_its_batch_is_not_counted_as_cancelled() {
+    let ctl = with_jobs(4);
+    ctl.ok(&format!(
+        "job cancel {}",
+        ctl.json("job list")["jobs"][0]["id"].as_str().unwrap()
+    ));
+    let receipt = ctl.json("queue receive q --max 1")["messages"][0]["receipt"].take();
+    let mut ack = Some(ctl.command(&format!("queue ack q {}", receipt.as_str().unwrap())));
+    let fault = move |text: &str| {
+        let acts = text.starts_with("POST /v1/job-actions") && !text.contains("dryRun");
+        assert!(ack.take_if(|_| acts)?.output().unwrap().status.success());
+        Some(Action::LoseResponse)
+    };
+    let url = Proxy::faulty(&ctl.broker.url, fault).await;
+    let report = ctl.json(&format!("--url {url} job cancel --queue q --yes"));
+    assert_eq!([&report["matched"], &report["done"]], [3, 2]);
+}
+
+#[test]
+fn parked_lanes_are_grouped_and_resumed_by_the_pattern_of_their_error() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q --retry-limit 0 --on-exhausted park");
+    for (lane, error) in [("a", "lost/17\nhere"), ("b", "lost/2b\nhere"), ("c", "refused")] {
+        ctl.ok(&format!("push q 1 --lane {lane}"));
+        ctl.run(0, &format!("ack --error {error}"), &ctl.ok("pop q --json"));
+    }
+    let page = eventually(|| Some(ctl.json("lane parked")).filter(|page| page["parkedLanes"] == 3));
+    assert_eq!([&page["total"], &page["groups"][0]["count"]], [2, 2]);
+    assert!(ctl.ok("lane parked").contains("lost/*\\nhere"));
+    let group = format!("--error-group {}", page["groups"][0]["id"].as_str().unwrap());
+    assert_eq!(ctl.json(&format!("lane list {group}"))["total"], 2);
+    assert_eq!(ctl.json(&format!("lane resume --all {group}"))["resumed"], 2);
+}
