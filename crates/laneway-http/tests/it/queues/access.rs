@@ -70,13 +70,8 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         } else {
             403
         };
-        call(producer)
-            .await
-            .expect(if body == batch || path.ends_with("/jobs") {
-                201
-            } else {
-                refused
-            });
+        let is_send = body == batch || path.ends_with("/jobs");
+        call(producer).await.expect(if is_send { 201 } else { refused });
     }
 
     let policy = json!({"redrive": {"deadLetterQueue": id, "maxReceiveCount": 1}});

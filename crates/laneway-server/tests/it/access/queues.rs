@@ -32,6 +32,7 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
             _ if !line.starts_with("POST") => "",
             _ if line.contains("/groups/") => r#"{"groupId":"g"}"#,
             "messages" => MESSAGE,
+            "jobs" => r#"{"name":"n"}"#,
             "start" | "ack" | "release" => r#"{"receipts":["r"]}"#,
             "nack" | "dead-letter" => r#"{"receipts":[{"receipt":"r"}]}"#,
             "sleep" => r#"{"receipts":[{"receipt":"r","delay":1}]}"#,
@@ -71,6 +72,8 @@ async fn queues_outside_the_project_or_the_patterns_are_out_of_reach() {
         for queue in [&theirs, "name:theirs"] {
             let mut lines = requests_for(queue, &admin.url);
             assert!(lines.len() >= 15);
+            // This would create a queue of that name in the tenant's own project.
+            lines.retain(|line| status == 403 || !line.contains("name:theirs/jobs "));
             lines.push(set_dead_letter_queue(&mine, queue));
             lines.push(format!(
                 "POST /v1/queues/{dead}/redrives {}",
