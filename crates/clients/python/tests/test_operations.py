@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import platform
 import socket
 import subprocess
 import sys
@@ -21,7 +22,7 @@ from test_work_command import Shop, each_mode, error_of, pid_of
 import laneway
 
 JOBS = """
-import asyncio, os, pathlib, threading, time
+import asyncio, os, pathlib, resource, threading, time
 import laneway
 
 laneway._worker._POLL_SECONDS = int(os.environ.get("POLL", 0))
@@ -66,6 +67,14 @@ def large(job):
     data = b"x" * 20_000_000
     time.sleep(0.05)
     raise ValueError(len(data))
+
+@queue.job
+def churn(job):
+    def faults():
+        data = b"x" * (8 << 20)
+        return resource.getrusage(resource.RUSAGE_THREAD).ru_minflt
+
+    return [faults() for _ in range(20)]
 
 @queue.job
 def retry(job):
@@ -267,6 +276,15 @@ def test_failed_jobs_leave_no_memory_behind(shop):
     with shop.working("jobs", "--queue", shop.name) as process:
         assert all(map(error_of, jobs))
         wait_until(lambda: mebibytes() < 100)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="it tests glibc's allocator")
+def test_a_job_reuses_the_large_blocks_that_it_frees(shop):
+    job = shop.client.message_queue(shop.name).declare("churn")(lambda: None).send()
+    with shop.working("jobs", "--queue", shop.name):
+        page_faults = job.result(timeout=WAIT)
+    # One new block takes 2,048 pages.
+    assert page_faults[-1] - page_faults[4] < 2_048
 
 
 @pytest.mark.parametrize("kind", ["job", "async job", "handler", "batch"])

@@ -20,9 +20,9 @@ from ._health import Health
 from ._job_functions import Declared
 from ._job_worker import JobRunner
 from ._logs import set_up_logging
+from ._memory import enable_trimming, trim_when_idle
 from ._processes import ProcessOptions, ProcessRunner
 from ._signals import stop_on_signals
-from ._threads import limit_free_memory
 from ._transport import Settings
 from ._worker import CANCEL_SECONDS_DEFAULT, LEASE_SECONDS_MAX, AsyncWorker, WorkerOptions, are_empty
 from ._worker.batcher import NO_JOBS, Batched
@@ -260,6 +260,8 @@ async def _work(
         workers += [_handler_worker(handler, args, cleanup) for handler in handlers]
         if exits:
             _exit.release_together(workers, exit.run_handlers)
+            trimming = trim_when_idle(lambda: max(each._settled_at for each in workers))
+            cleanup.callback(asyncio.create_task(trimming).cancel)
         if args.health_port:
             cleanup.callback(asyncio.create_task(health.watch(workers)).cancel)
         if args.until_empty:
@@ -279,7 +281,7 @@ def run(args: argparse.Namespace, exits: bool = True) -> int:
         if args.reload:
             return _reload.run(_without_reload(args))
         if exits:
-            limit_free_memory()
+            enable_trimming()
         health = Health(args.lease)
         with contextlib.ExitStack() as cleanup:
             # Before the imports, which may take long. It also responds while the process exits.

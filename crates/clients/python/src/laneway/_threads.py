@@ -9,7 +9,6 @@ import inspect
 import os
 import queue
 import selectors
-import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -17,7 +16,7 @@ from concurrent.futures import CancelledError
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from . import _django, _tracing, _uwsgi
+from . import _django, _memory, _tracing, _uwsgi
 from ._greenlets import own_running_loop
 from ._message import Message
 from ._transport import closed
@@ -38,10 +37,8 @@ _CANCEL_POLL_SECONDS = 0.1
 # Passing the GIL between threads costs more than a handler that is this quick.
 _QUICK_SECONDS = 0.0002
 _BURST_SECONDS = 0.001
-# The parameters of glibc's `mallopt`, and the variables with which a user sets them.
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
-_MALLOC_VARIABLES = ("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_", "GLIBC_TUNABLES")
-_LARGE_BLOCK_BYTES = 4 << 20
+# By then the worker has let go of a failed handler's error, and so of its variables.
+_FAILURE_TRIM_SECONDS = 0.5
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -202,17 +199,6 @@ def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
     return cast(T, result)
 
 
-def limit_free_memory() -> None:
-    """glibc keeps up to 64 MiB that a thread has freed for that thread, even while it is idle."""
-    if sys.platform == "linux" and os.environ.keys().isdisjoint(_MALLOC_VARIABLES):
-        # Only the worker command needs it.
-        import ctypes
-
-        if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
-            mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK_BYTES)
-            mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BLOCK_BYTES)
-
-
 def check_blocking_handler(handler: Handler) -> None:
     check_handler(handler)
     if inspect.iscoroutinefunction(handler.function if isinstance(handler, Batched) else handler):
@@ -257,18 +243,25 @@ class HandlerPool:
         self._wakes.put(False)
 
     def _serve(self) -> None:
-        while self._wait():
+        has_failed = False
+        while self._wait(has_failed):
+            has_failed = False
             while job := self._next_job():
-                self._run(*job)
+                has_failed |= self._run(*job)
         # For the next thread.
         self.close()
         _django.close_idle_connections()
 
-    def _wait(self) -> bool:
+    def _wait(self, has_failed: bool) -> bool:
+        if has_failed:
+            with contextlib.suppress(queue.Empty):
+                return self._wakes.get(timeout=_FAILURE_TRIM_SECONDS)
+            _memory.trim_thread()
         try:
             return self._wakes.get(timeout=_django.IDLE_SECONDS)
         except queue.Empty:
             _django.close_idle_connections()
+        _memory.trim_thread()
         return self._wakes.get()
 
     def _next_job(self) -> tuple[Message, asyncio.Future[None]] | None:
@@ -277,10 +270,13 @@ class HandlerPool:
         except IndexError:
             return None
 
-    def _run(self, message: Message, future: asyncio.Future[None]) -> None:
+    def _run(self, message: Message, future: asyncio.Future[None]) -> bool:
+        """Returns whether the handler has failed."""
         started = monotonic()
         # The thread's next handler must not see this one's context variables.
-        self._finished.append((future, contextvars.Context().run(self._handle, message)))
+        error = contextvars.Context().run(self._handle, message)
+        has_failed = error is not None
+        self._finished.append((future, error))
         self._is_quick = monotonic() - started < _QUICK_SECONDS
         if not self._is_loop_woken and not (self._burst and self._jobs):
             self._is_loop_woken = True
@@ -288,7 +284,8 @@ class HandlerPool:
             with contextlib.suppress(RuntimeError):
                 future.get_loop().call_soon_threadsafe(self._finish)
         # An error's traceback leads to this frame. A cycle would keep the handler's variables in memory.
-        del future
+        del future, error
+        return has_failed
 
     def _handle(self, message: Message) -> BaseException | None:
         try:
