@@ -53,7 +53,7 @@ use crate::routing::{AtLeader, Router};
 
 pub(crate) use bootstrap::Founded;
 pub(crate) use change::ChangeMember;
-pub(crate) use ping::Pong;
+pub(crate) use ping::Ping;
 
 /// The longest wait for a leader to describe its group. After it, the local replica's view is used.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);

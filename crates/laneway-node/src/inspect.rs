@@ -5,7 +5,7 @@ mod dead_letters;
 pub(crate) mod expiry;
 pub(crate) mod history;
 pub(crate) mod lookup;
-mod nodes;
+pub(crate) mod nodes;
 pub(crate) mod queues;
 mod realms;
 pub(crate) mod retention;

@@ -213,7 +213,14 @@ impl Node {
         inner.cluster.spawn_tasks(runner);
         inner.waiters.spawn_tasks(runner);
         if let Some(peers) = &inner.router.peers {
-            runner.spawn_per_peer(Task::KeyExchange, peers, &inner.keyring, Keyring::exchange_with);
+            runner.spawn_per_peer(
+                Task::KeyExchange,
+                peers,
+                &self.inner,
+                |inner, peers, peer| async move {
+                    inner.keyring.exchange_with(&inner.router, peers, peer).await;
+                },
+            );
         }
         runner.spawn(Task::FeatureLevel, &inner.router, Router::follow_level);
         runner.spawn(Task::MemoryReports, &inner.router, Router::report_full_memory);

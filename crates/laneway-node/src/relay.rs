@@ -9,7 +9,7 @@ use bytes::Bytes;
 use laneway_raft::Peers;
 use parking_lot::RwLock;
 
-use crate::routing::{Router, Verb};
+use crate::routing::{AtNode, Body, Raw, Router};
 
 /// Handles the calls of other nodes. It must not block.
 pub trait RelayHandler: Debug + Send + Sync {
@@ -67,25 +67,37 @@ impl Relay {
     }
 
     pub async fn call(&self, peer: u16, timeout: Duration, request: Bytes) -> Result<Bytes, RelayError> {
-        let failed = |reason| RelayError { peer, reason };
-        let peers = self
-            .router
-            .peers
-            .as_ref()
-            .ok_or_else(|| failed("this node has no peers".to_owned()))?;
-        let body = vec![Bytes::from_static(&[Self::NUMBER]), request];
-        peers
-            .call(peer, timeout, body)
-            .await
-            .map_err(|error| failed(error.to_string()))
+        match self.router.ask_node(peer, timeout, &Relayed(request)).await {
+            Ok(Raw(response)) => Ok(response),
+            Err(error) => Err(RelayError {
+                peer,
+                reason: error.to_string(),
+            }),
+        }
+    }
+}
+
+/// An adapter's request, in its own encoding.
+#[derive(Debug)]
+pub(crate) struct Relayed(Bytes);
+
+impl Body for Relayed {
+    fn to_bytes(&self) -> Bytes {
+        self.0.clone()
     }
 
-    pub(crate) async fn serve(&self, from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
-        let handler = self.handler.read().as_ref().and_then(Weak::upgrade);
-        Ok(vec![
-            handler
-                .ok_or("this node has no relay handler")?
-                .handle(from, request)?,
-        ])
+    fn from_bytes(bytes: Bytes) -> Result<Self, String> {
+        Ok(Self(bytes))
+    }
+}
+
+impl AtNode for Relayed {
+    type Host = Relay;
+    type Answer = Raw;
+
+    async fn run(self, relay: &Relay, from: u16) -> Result<Raw, String> {
+        let handler = relay.handler.read().as_ref().and_then(Weak::upgrade);
+        let handler = handler.ok_or("this node has no relay handler")?;
+        handler.handle(from, &self.0).map(Raw)
     }
 }

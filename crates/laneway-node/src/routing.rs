@@ -10,9 +10,12 @@
 //! | some slots | [`Router::at_route`] inside [`Router::routed`] | the closure reruns on the new table |
 //! | a Raft group as such | [`Router::at_group`] | it acts on whichever slots the group has |
 //!
+//! A request for a node as such implements [`AtNode`], and goes with [`Router::ask_node`].
+//!
 //! Reads of all slots, and any inside [`fanout::batched`], share one call to each leading node.
 //! A read inside [`partial::with_partial_reads`] leaves out the groups that are down.
 
+pub(crate) mod at_node;
 pub(crate) mod call;
 pub(crate) mod catalog;
 mod errors;
@@ -46,6 +49,7 @@ use crate::api::RequestError;
 use crate::local_node::LocalNode;
 use crate::routing::liveness::Liveness;
 
+pub(crate) use at_node::{AskError, AtNode, Body, Connection, Done, ENCODED_UNIT, Raw, Responses, unit_body};
 pub(crate) use errors::{advises_retry, refused, retry_message, unexpected, unreadable};
 pub(crate) use leader::group_name;
 pub(crate) use retry::{FAIL_FAST, RetryDeadline, after_another_attempt};
@@ -99,15 +103,6 @@ pub(crate) trait Verb {
     const NUMBER: u8;
     /// The level that the cluster must have before a node makes the call.
     const LEVEL: FeatureLevel;
-
-    /// The body of a call to a node. One to a group's leader has a header too: see [`wire`].
-    fn to_call(&self) -> Vec<Bytes>
-    where
-        Self: Serialize + Sized,
-    {
-        let request = laneway_storage::codec::encode(self);
-        vec![vec![Self::NUMBER].into(), request.into()]
-    }
 }
 
 /// A request that stays correct whichever slots its partition has, so it may be sent without a [`Route`].

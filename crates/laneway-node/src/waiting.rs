@@ -134,7 +134,9 @@ impl Waiters {
         runner.spawn(Task::LongPollCatalog, self, Self::watch_catalog);
         if let Some(peers) = &self.router.peers {
             runner.spawn(Task::LongPollProbes, self, Self::follow_remote);
-            runner.spawn_per_peer(Task::LongPollFeed, peers, &self.feed, Feed::send_to);
+            runner.spawn_per_peer(Task::LongPollFeed, peers, self, |waiters, _, peer| async move {
+                waiters.feed.send_to(&waiters.router, peer).await;
+            });
         }
     }
 

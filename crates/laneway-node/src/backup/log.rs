@@ -5,16 +5,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{SNAPSHOT_CHUNK_BYTES_MAX, scan_blocking};
 use laneway_storage::backup::StoredEntry;
-use laneway_storage::codec;
 use laneway_storage::wal::{WalEntry, WalError};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::routing::{Router, Verb, group_name};
+use crate::routing::{AtNode, Router, group_name};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,7 +24,7 @@ pub(crate) struct ReadLog {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Found {
+pub(crate) enum Found {
     /// At least one.
     Entries(Vec<StoredEntry>),
     /// The node has no replica, or its log begins later.
@@ -81,21 +79,12 @@ impl Router {
         ))
     }
 
-    pub(crate) async fn serve_log(&self, _from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request = codec::decode(request).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.read_own_log(request).await?).into()])
-    }
-
     async fn read_log_at(&self, node: u16, request: ReadLog) -> Result<Found, String> {
-        let Some(peers) = self.peers.as_ref().filter(|_| node != self.local.identity().node) else {
+        if self.peers.is_none() || node == self.local.identity().node {
             return self.read_own_log(request).await;
-        };
-        let body = vec![
-            Bytes::from_static(&[ReadLog::NUMBER]),
-            codec::encode(&request).into(),
-        ];
-        let response = peers.call(node, CALL_TIMEOUT, body).await;
-        codec::decode(&response.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+        }
+        let response = self.ask_node(node, CALL_TIMEOUT, &request).await;
+        response.map_err(|error| error.to_string())
     }
 
     async fn read_own_log(&self, ReadLog { group, range }: ReadLog) -> Result<Found, String> {
@@ -119,5 +108,14 @@ impl Router {
         scan_blocking(&*self.replicas.vfs, read)
             .await
             .map_err(|error| error.to_string())?
+    }
+}
+
+impl AtNode for ReadLog {
+    type Host = Router;
+    type Answer = Found;
+
+    async fn run(self, router: &Router, _: u16) -> Result<Found, String> {
+        router.read_own_log(self).await
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::interrupted;
 use crate::api::RequestError;
-use crate::routing::{AtLeader, Router, Verb, group_name};
+use crate::routing::{AtLeader, AtNode, Raw, Router, group_name};
 
 /// Making a snapshot reads all of the partition's data.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -73,18 +73,13 @@ impl Replica {
         } else {
             READ_TIMEOUT
         };
-        let response = match &router.peers {
-            Some(peers) if *node != router.local.identity().node => {
-                let body = vec![
-                    Bytes::from_static(&[Fetch::NUMBER]),
-                    codec::encode(&(group, request)).into(),
-                ];
-                peers
-                    .call(*node, within, body)
-                    .await
-                    .map_err(|error| error.to_string())
-            }
-            _ => router.read_for_backup(*group, request).await,
+        let response = if router.peers.is_some() && *node != router.local.identity().node {
+            let response = router.ask_node(*node, within, &FetchFrom(*group, request)).await;
+            response
+                .map(|Raw(bytes)| bytes)
+                .map_err(|error| error.to_string())
+        } else {
+            router.read_for_backup(*group, request).await
         };
         response.map_err(|error| interrupted(format!("{} on node {node}: {error}", group_name(*group))))
     }
@@ -141,11 +136,6 @@ impl Source {
 }
 
 impl Router {
-    pub(crate) async fn serve_backup(&self, _from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
-        let (group, request) = codec::decode(request).map_err(|error| error.to_string())?;
-        Ok(vec![self.read_for_backup(group, request).await?])
-    }
-
     async fn read_for_backup(&self, id: PartitionId, request: Fetch) -> Result<Bytes, String> {
         let group = self.replicas.group(id).ok_or("the replica is closed")?;
         let snapshots = group.snapshots().ok_or("the replica makes no snapshots")?;
@@ -197,5 +187,18 @@ impl Router {
         scan_blocking(&*self.replicas.vfs, read)
             .await
             .map_err(|error| error.to_string())?
+    }
+}
+
+/// A [`Fetch`] from a node's replica of this group.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FetchFrom(PartitionId, Fetch);
+
+impl AtNode for FetchFrom {
+    type Host = Router;
+    type Answer = Raw;
+
+    async fn run(self, router: &Router, _: u16) -> Result<Raw, String> {
+        router.read_for_backup(self.0, self.1).await.map(Raw)
     }
 }

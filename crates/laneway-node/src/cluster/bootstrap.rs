@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::Cluster;
 use crate::background::report_error;
-use crate::routing::Verb;
+use crate::routing::{AtNode, Body, Done};
 
 /// Between two looks at peers that have not answered.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -60,7 +60,7 @@ pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
     }
     let announcements = peers
         .nodes()
-        .map(|peer| announce(&peers, peer, identity.cluster_id));
+        .map(|peer| announce(&cluster, peer, identity.cluster_id));
     futures_util::future::join_all(announcements).await;
     let voters: std::collections::BTreeSet<u64> = identity.voters.iter().copied().collect();
     // Later partitions get their members from a split. A replica that was deleted keeps its vote, so it is
@@ -180,12 +180,14 @@ async fn join(cluster: &Cluster, peers: &Peers, cluster_id: u64, voters: Vec<u64
 }
 
 /// Has a peer write the cluster's id down, however long it takes to reach it.
-async fn announce(peers: &Peers, peer: u16, cluster_id: u64) {
-    let body = [&[Founded::NUMBER][..], &cluster_id.to_le_bytes()].concat();
-    let body = Bytes::from(body);
+async fn announce(cluster: &Cluster, peer: u16, cluster_id: u64) {
     let mut last = String::new();
     loop {
-        match peers.call(peer, ANNOUNCE_WAIT, vec![body.clone()]).await {
+        match cluster
+            .router
+            .ask_node(peer, ANNOUNCE_WAIT, &Founded(cluster_id))
+            .await
+        {
             Ok(_) => return,
             Err(error) => {
                 let error = error.to_string();
@@ -199,25 +201,32 @@ async fn announce(peers: &Peers, peer: u16, cluster_id: u64) {
     }
 }
 
-/// Announces the cluster to a peer. The cluster's id follows the verb.
-pub(crate) struct Founded;
+/// Announces the cluster's id to a peer.
+#[derive(Debug)]
+pub(crate) struct Founded(u64);
 
-impl Cluster {
-    /// A peer has founded the cluster, or is of it.
-    pub(crate) async fn founded(&self, _from: u16, cluster_id: &[u8]) -> Result<Vec<Bytes>, String> {
-        let Some(peers) = &self.router.peers else {
-            return Err("this node has no peers".to_owned());
-        };
-        let cluster_id: [u8; 8] = cluster_id
-            .try_into()
-            .map_err(|_| "the cluster's id has 8 bytes".to_owned())?;
-        match u64::from_le_bytes(cluster_id) {
-            0 => Err("0 is no cluster's id".to_owned()),
-            cluster_id => {
-                join(self, peers, cluster_id, Vec::new()).await?;
-                Ok(Vec::new())
-            }
+impl Body for Founded {
+    fn to_bytes(&self) -> Bytes {
+        Bytes::copy_from_slice(&self.0.to_le_bytes())
+    }
+
+    fn from_bytes(bytes: Bytes) -> Result<Self, String> {
+        let id = bytes[..].try_into().map_err(|_| "the cluster's id has 8 bytes")?;
+        Ok(Self(u64::from_le_bytes(id)))
+    }
+}
+
+impl AtNode for Founded {
+    type Host = Cluster;
+    type Answer = Done;
+
+    async fn run(self, cluster: &Cluster, _: u16) -> Result<Done, String> {
+        let peers = cluster.router.peers.as_ref().ok_or("this node has no peers")?;
+        if self.0 == 0 {
+            return Err("0 is no cluster's id".to_owned());
         }
+        join(cluster, peers, self.0, Vec::new()).await?;
+        Ok(Done)
     }
 }
 

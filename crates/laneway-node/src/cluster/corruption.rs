@@ -18,7 +18,7 @@ use laneway_storage::vfs::Vfs;
 
 use super::Cluster;
 use crate::background::report_request_error;
-use crate::routing::{Confirm, Verb};
+use crate::routing::{AtNode, Body, Confirm, Connection, Done};
 
 /// The marker file.
 pub(crate) const FILE: &str = "condemned";
@@ -55,8 +55,29 @@ pub(super) async fn check_gaps(cluster: Arc<Cluster>) {
     }
 }
 
-/// Tells a node that its data lacks entries it had acknowledged. Its Raft id and the reason follow the verb.
-pub(crate) struct MarkCorrupt;
+/// Tells a node that its data lacks entries it had acknowledged.
+#[derive(Debug)]
+pub(crate) struct MarkCorrupt {
+    raft_id: u64,
+    reason: String,
+}
+
+impl Body for MarkCorrupt {
+    fn to_bytes(&self) -> Bytes {
+        [&self.raft_id.to_le_bytes(), self.reason.as_bytes()]
+            .concat()
+            .into()
+    }
+
+    fn from_bytes(bytes: Bytes) -> Result<Self, String> {
+        let (raft_id, reason) = bytes.split_first_chunk().ok_or("the message is truncated")?;
+        let shown = &reason[..reason.len().min(REASON_BYTES_MAX)];
+        Ok(Self {
+            raft_id: u64::from_le_bytes(*raft_id),
+            reason: String::from_utf8_lossy(shown).into_owned(),
+        })
+    }
+}
 
 impl Cluster {
     /// Durably marks the data as corrupt, which stops the process.
@@ -85,38 +106,16 @@ impl Cluster {
 
     /// Tells a node that its data was rolled back.
     pub(crate) async fn report_rollback(self: Arc<Self>, raft_id: u64, reason: String) {
-        let Some(peers) = &self.router.peers else { return };
-        let mut body = vec![MarkCorrupt::NUMBER];
-        body.extend_from_slice(&raft_id.to_le_bytes());
-        body.extend_from_slice(reason.as_bytes());
-        let (node, body) = (node_number(raft_id), Bytes::from(body));
+        let (node, request) = (node_number(raft_id), MarkCorrupt { raft_id, reason });
         // A starting node replicates before it accepts calls, and once it has caught up the rollback cannot
         // be seen again.
         for _ in 0..REPORT_ATTEMPTS_MAX {
-            if peers
-                .call_small(node, REPORT_TIMEOUT, vec![body.clone()])
-                .await
-                .is_ok()
-            {
+            if self.router.ask_node(node, REPORT_TIMEOUT, &request).await.is_ok() {
                 return;
             }
             tokio::time::sleep(POLL).await;
         }
         tracing::warn!(node, "cannot tell a node that its data was rolled back");
-    }
-
-    /// Handles a leader's [`MarkCorrupt`].
-    pub(crate) async fn marked_corrupt_by(&self, node: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let Some((raft_id, reason)) = body.split_first_chunk::<8>() else {
-            return Err("the message is truncated".to_owned());
-        };
-        if u64::from_le_bytes(*raft_id) != self.router.local.identity().raft_id() {
-            return Err("that is not the data of this node".to_owned());
-        }
-        let shown = &reason[..reason.len().min(REASON_BYTES_MAX)];
-        let reason = String::from_utf8_lossy(shown);
-        self.mark_corrupt(format!("{reason} (says node {node})")).await;
-        Ok(Vec::new())
     }
 }
 
@@ -148,4 +147,20 @@ async fn missing_messages(cluster: &Cluster, partition: &Arc<PartitionHandle>) -
         "messages of partition {} are missing: lane {lane} has none at offset {offset}; a backlog file or log segment was removed",
         partition.id
     ))
+}
+
+impl AtNode for MarkCorrupt {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Cluster;
+    type Answer = Done;
+
+    async fn run(self, cluster: &Cluster, from: u16) -> Result<Done, String> {
+        if self.raft_id != cluster.router.local.identity().raft_id() {
+            return Err("that is not the data of this node".to_owned());
+        }
+        cluster
+            .mark_corrupt(format!("{} (says node {from})", self.reason))
+            .await;
+        Ok(Done)
+    }
 }

@@ -3,17 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_raft::{FeatureLevel, node_number};
+use laneway_raft::node_number;
 use laneway_replica::internal::Work;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, LEADER_TIMEOUT};
-use crate::routing::Verb;
-use crate::routing::join::join_all;
+use crate::routing::{AtNode, unit_body};
 
 /// Rates are averages over this time.
 pub(super) const WINDOW: Duration = Duration::from_secs(5);
@@ -78,24 +75,15 @@ impl Cluster {
     /// One call for each responding peer. Below feature level 6, it knows only of this node.
     pub(crate) async fn survey_load(&self) -> Vec<NodeLoad> {
         let mut nodes = vec![self.own_load()];
-        if let Some(peers) = &self.router.peers
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_6
-        {
-            let mut calls = Vec::new();
-            for peer in self.router.responding_peers() {
-                let request = vec![Bytes::from_static(&[NodeLoad::NUMBER])];
-                calls.push(peers.call(peer, LEADER_TIMEOUT, request));
-            }
-            for response in join_all(calls).await.into_iter().flatten() {
-                nodes.extend(codec::decode::<NodeLoad>(&response));
-            }
-        }
+        let peers = self.router.responding_peers();
+        nodes.extend(
+            self.router
+                .ask_nodes(peers, LEADER_TIMEOUT, &ReadLoad)
+                .await
+                .received(),
+        );
         nodes.sort_by_key(|load| load.node);
         nodes
-    }
-
-    pub(crate) async fn send_load(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.own_load()).into()])
     }
 
     fn own_load(&self) -> NodeLoad {
@@ -110,5 +98,19 @@ impl Cluster {
             node: self.router.local.identity().node,
             led: led.filter_map(report).collect(),
         }
+    }
+}
+
+/// Asks a node for the load of the partitions that it leads.
+#[derive(Debug)]
+pub(crate) struct ReadLoad;
+unit_body!(ReadLoad);
+
+impl AtNode for ReadLoad {
+    type Host = Cluster;
+    type Answer = NodeLoad;
+
+    async fn run(self, cluster: &Cluster, _: u16) -> Result<NodeLoad, String> {
+        Ok(cluster.own_load())
     }
 }

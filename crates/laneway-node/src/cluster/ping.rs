@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Cluster;
-use crate::routing::Verb;
 use crate::routing::hints::Led;
 use crate::routing::liveness::{Health, RECOVERY_TIME, SILENT_AFTER};
+use crate::routing::{AskError, AtNode, Body, Connection};
 
 /// The pause between two pings of a peer that responds.
 pub(super) const PING_INTERVAL: Duration = Duration::from_millis(300);
@@ -47,20 +47,19 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     loop {
         let asked = clock.monotonic_us();
         let sent = Instant::now();
-        let mut ping = request();
-        if cluster.withdrawal.should_ask(sent) {
-            ping.push(Bytes::from_static(&[SERVES_ALL]));
-        }
-        let answered = peers.call_small(peer, SILENT_AFTER, ping).await;
+        let ping = Ping {
+            asks_serves_all: cluster.withdrawal.should_ask(sent),
+        };
+        let answered = cluster.router.ask_node(peer, SILENT_AFTER, &ping).await;
         unanswered = match answered {
-            Err(PeerCallError::NoAnswer { .. }) => unanswered + 1,
+            Err(AskError::Call(PeerCallError::NoAnswer { .. })) => unanswered + 1,
             _ => 0,
         };
         if unanswered == UNANSWERED_MAX {
             tracing::info!(node = peer, "reconnecting to a peer that does not respond");
             peers.reconnect(peer);
         }
-        let Some(pong) = answered.ok().and_then(|answer| Pong::decode(&answer)) else {
+        let Ok(pong) = answered else {
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         };
@@ -75,27 +74,26 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
         cluster.withdrawal.record(peer, sent, pong.serves_all);
         drop(recovery.try_join_next());
         if recovery.is_empty() && cluster.router.liveness.is_recovering(peer) {
-            recovery.spawn(confirm_recovery(Arc::clone(&cluster), peers.clone(), peer));
+            recovery.spawn(confirm_recovery(Arc::clone(&cluster), peer));
         }
         cluster.clock_guard.on_peer_time(pong.wall_us).await;
         cluster.placement.mark_alive(peer);
         cluster.router.record_hints(peer, &led, &pong.led);
         led = pong.led;
-        cluster.fetch_layout(&peers, peer, pong.layout_revision).await;
+        cluster.fetch_layout(peer, pong.layout_revision).await;
         tokio::time::sleep(TRIGGERED_INTERVAL).await;
         let _ = tokio::time::timeout(PING_INTERVAL - TRIGGERED_INTERVAL, trigger.notified()).await;
     }
 }
 
 /// Pings over the connection that carries requests. It may be stalled, so the other pings do not wait for it.
-async fn confirm_recovery(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
-    if peers.call(peer, RECOVERY_TIME, request()).await.is_ok() {
+async fn confirm_recovery(cluster: Arc<Cluster>, peer: u16) {
+    let ping = cluster
+        .router
+        .ask_node_on(Connection::Bulk, peer, RECOVERY_TIME, &Ping::PLAIN);
+    if ping.await.is_ok() {
         cluster.router.liveness.mark_recovered(peer);
     }
-}
-
-fn request() -> Vec<Bytes> {
-    vec![Bytes::from_static(&[Pong::NUMBER])]
 }
 
 /// The answer to a ping: `health u8 ‖ wall clock in µs, u64 LE ‖ encoded layout revision and led partitions`.
@@ -114,29 +112,19 @@ impl Cluster {
     /// after a while.
     pub(super) async fn responds_now(&self, raft_id: u64) -> bool {
         let node = node_number(raft_id);
-        let responds = match &self.router.peers {
-            Some(peers) if !self.is_node(node) => {
-                peers.call_small(node, SILENT_AFTER, request()).await.is_ok()
-            }
-            _ => true,
-        };
+        let responds = self.router.peers.is_none()
+            || self.is_node(node)
+            || self
+                .router
+                .ask_node(node, SILENT_AFTER, &Ping::PLAIN)
+                .await
+                .is_ok();
         responds && self.router.raft_id_of(node) == Some(raft_id)
-    }
-
-    pub(crate) async fn ping(&self, from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let pong = Pong {
-            health: self.health(),
-            serves_all: body == [SERVES_ALL] && self.serves_all(),
-            wall_us: self.replicas.clock.own_wall_us(),
-            led: self.router.led_partitions(from),
-            layout_revision: self.router.known_layout.borrow().revision,
-        };
-        Ok(vec![pong.encode()])
     }
 }
 
-impl Pong {
-    pub(crate) fn encode(&self) -> Bytes {
+impl Body for Pong {
+    fn to_bytes(&self) -> Bytes {
         let flag = if self.serves_all { SERVES_ALL } else { 0 };
         let mut bytes = vec![self.health as u8 | flag];
         bytes.extend_from_slice(&self.wall_us.to_le_bytes());
@@ -144,16 +132,56 @@ impl Pong {
         bytes.into()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (health, rest) = bytes.split_first()?;
-        let (wall_us, rest) = rest.split_first_chunk()?;
-        let (layout_revision, led) = codec::decode(rest).ok()?;
-        Some(Self {
+    fn from_bytes(bytes: Bytes) -> Result<Self, String> {
+        let (health, rest) = bytes.split_first().ok_or("it is empty")?;
+        let (wall_us, rest) = rest.split_first_chunk().ok_or("it is truncated")?;
+        let (layout_revision, led) = codec::decode(rest).map_err(|error| error.to_string())?;
+        Ok(Self {
             health: Health::of(health & !SERVES_ALL),
             serves_all: health & SERVES_ALL != 0,
             wall_us: u64::from_le_bytes(*wall_us),
             layout_revision,
             led,
+        })
+    }
+}
+
+/// Asks a node for a [`Pong`].
+#[derive(Debug)]
+pub(crate) struct Ping {
+    asks_serves_all: bool,
+}
+
+impl Ping {
+    pub(super) const PLAIN: Self = Self {
+        asks_serves_all: false,
+    };
+}
+
+impl Body for Ping {
+    fn to_bytes(&self) -> Bytes {
+        Bytes::from_static(if self.asks_serves_all { &[SERVES_ALL] } else { &[] })
+    }
+
+    fn from_bytes(bytes: Bytes) -> Result<Self, String> {
+        Ok(Self {
+            asks_serves_all: bytes[..] == [SERVES_ALL],
+        })
+    }
+}
+
+impl AtNode for Ping {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Cluster;
+    type Answer = Pong;
+
+    async fn run(self, cluster: &Cluster, from: u16) -> Result<Pong, String> {
+        Ok(Pong {
+            health: cluster.health(),
+            serves_all: self.asks_serves_all && cluster.serves_all(),
+            wall_us: cluster.replicas.clock.own_wall_us(),
+            led: cluster.router.led_partitions(from),
+            layout_revision: cluster.router.known_layout.borrow().revision,
         })
     }
 }
@@ -171,13 +199,13 @@ mod tests {
             layout_revision: 9,
             led: vec![(laneway_core::ids::PartitionId(3), 4)],
         };
-        let bytes = pong.encode();
+        let bytes = pong.to_bytes();
         assert_eq!(&bytes[..], [1, 8, 7, 6, 5, 4, 3, 2, 1, 1, 9, 1, 3, 4]);
-        assert_eq!(Pong::decode(&bytes), Some(pong));
+        assert_eq!(Pong::from_bytes(bytes.clone()), Ok(pong));
         for end in 0..bytes.len() {
-            assert_eq!(Pong::decode(&bytes[..end]), None);
+            assert!(Pong::from_bytes(bytes.slice(..end)).is_err());
         }
-        assert_eq!(Pong::decode(&[&bytes[..], &[0]].concat()), None);
+        assert!(Pong::from_bytes([&bytes[..], &[0]].concat().into()).is_err());
     }
 
     #[test]

@@ -22,24 +22,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Peers;
-use laneway_storage::codec;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Cluster;
 use crate::api::NodeState;
 use crate::background::{Runner, Task};
-use crate::routing::Verb;
 use crate::routing::layout::{KnownLayout, Layout};
+use crate::routing::{AtNode, unit_body};
 
 pub(crate) use cancel::CancelChange;
 pub(crate) use coordinator::ChangeLayout;
 pub(crate) use hosting::{IsRemoved, OpenReplica};
 pub(super) use mover::Mover;
-pub(crate) use survey::NodeReport;
+pub(crate) use survey::ReadNodeReport;
 
 /// A removed node stays connected for this long, so that it learns of its removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(5);
@@ -119,23 +117,12 @@ impl Cluster {
 
     /// Gets a newer layout from a peer. A new or long absent node needs it to reach the catalog's leader at
     /// all.
-    pub(super) async fn fetch_layout(&self, peers: &Peers, peer: u16, revision: u64) {
+    pub(super) async fn fetch_layout(&self, peer: u16, revision: u64) {
         if revision > self.router.refresh_layout().revision
-            && let Ok(response) = peers
-                .call(
-                    peer,
-                    CALL_TIMEOUT,
-                    vec![Bytes::from_static(&[KnownLayout::NUMBER])],
-                )
-                .await
-            && let Ok(layout) = codec::decode(&response)
+            && let Ok(layout) = self.router.ask_node(peer, CALL_TIMEOUT, &ReadLayout).await
         {
             self.router.adopt_layout(layout);
         }
-    }
-
-    pub(crate) async fn send_layout(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.router.refresh_layout()).into()])
     }
 
     pub(super) fn may_lead(&self, node: u16) -> bool {
@@ -151,5 +138,19 @@ impl Cluster {
             .into_iter()
             .map(|partition| partition.id)
             .chain([PartitionId::CATALOG])
+    }
+}
+
+/// Asks a node for the newest layout that it knows.
+#[derive(Debug)]
+pub(crate) struct ReadLayout;
+unit_body!(ReadLayout);
+
+impl AtNode for ReadLayout {
+    type Host = Cluster;
+    type Answer = KnownLayout;
+
+    async fn run(self, cluster: &Cluster, _: u16) -> Result<KnownLayout, String> {
+        Ok(cluster.router.refresh_layout())
     }
 }

@@ -1,16 +1,13 @@
 //! Completes the cluster view for groups without a leader, by asking the nodes for their own replicas.
 
-use bytes::Bytes;
-use laneway_raft::{FeatureLevel, node_number};
-use laneway_storage::codec;
+use laneway_raft::node_number;
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, LEADER_TIMEOUT, generation};
 use crate::api::{ClusterGroup, ClusterMember, Placement};
-use crate::routing::Verb;
-use crate::routing::join::join_all;
+use crate::routing::{AtNode, unit_body};
 
-/// A group as one of its running replicas sees it. A node responds with one for each replica that has a log.
+/// A group as one of its running replicas sees it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaView {
     raft_id: u64,
@@ -63,24 +60,14 @@ impl Cluster {
         placement
     }
 
-    pub(crate) async fn send_replica_views(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.replica_views()).into()])
-    }
-
     async fn all_replica_views(&self) -> Vec<ReplicaView> {
         let mut views = self.replica_views();
-        if let Some(peers) = &self.router.peers
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_3
-        {
-            let mut calls = Vec::new();
-            for peer in self.router.responding_peers() {
-                let request = vec![Bytes::from_static(&[ReplicaView::NUMBER])];
-                calls.push(peers.call(peer, LEADER_TIMEOUT, request));
-            }
-            for response in join_all(calls).await.into_iter().flatten() {
-                views.extend(codec::decode::<Vec<ReplicaView>>(&response).unwrap_or_default());
-            }
-        }
+        let peers = self.router.responding_peers();
+        let responses = self
+            .router
+            .ask_nodes(peers, LEADER_TIMEOUT, &ReadReplicaViews)
+            .await;
+        views.extend(responses.received().flatten());
         views
     }
 
@@ -121,5 +108,19 @@ fn merge(group: &mut ClusterGroup, views: &[ReplicaView]) {
             Some(member) => member.matched = running.matched,
             None => group.members.push(running),
         }
+    }
+}
+
+/// Asks a node for the view of each of its replicas that has a log.
+#[derive(Debug)]
+pub(crate) struct ReadReplicaViews;
+unit_body!(ReadReplicaViews);
+
+impl AtNode for ReadReplicaViews {
+    type Host = Cluster;
+    type Answer = Vec<ReplicaView>;
+
+    async fn run(self, cluster: &Cluster, _: u16) -> Result<Self::Answer, String> {
+        Ok(cluster.replica_views())
     }
 }

@@ -7,9 +7,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -18,8 +15,7 @@ use tokio::time::Instant;
 use super::Cluster;
 use super::operation::{Operation, OperationId};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::routing::Verb;
-use crate::routing::join::join_all;
+use crate::routing::{AtNode, Connection};
 
 /// Longer than `laneway ctl` pauses between two attempts.
 const REJECT_FOR: Duration = Duration::from_secs(15);
@@ -101,28 +97,10 @@ impl Cluster {
     /// Sends the request to this node and to every peer that responds.
     pub(crate) async fn list_backups(&self, request: ListBackups) -> Vec<Operation> {
         let mut backups = self.own_backups(request);
-        if let Some(peers) = &self.router.peers
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_3
-        {
-            let body = vec![
-                Bytes::from_static(&[ListBackups::NUMBER]),
-                codec::encode(&request).into(),
-            ];
-            let calls: Vec<_> = peers
-                .nodes()
-                .filter(|node| self.router.liveness.answers(*node))
-                .map(|node| peers.call_small(node, CALL_TIMEOUT, body.clone()))
-                .collect();
-            for response in join_all(calls).await.into_iter().flatten() {
-                backups.extend(codec::decode::<Vec<Operation>>(&response).unwrap_or_default());
-            }
-        }
+        let peers = self.router.answering_peers();
+        let responses = self.router.ask_nodes(peers, CALL_TIMEOUT, &request).await;
+        backups.extend(responses.received().flatten());
         backups
-    }
-
-    pub(crate) async fn serve_backups(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.own_backups(request)).into()])
     }
 
     fn own_backups(&self, ListBackups { cancel }: ListBackups) -> Vec<Operation> {
@@ -157,4 +135,14 @@ fn cancelled(id: OperationId) -> RequestError {
         REJECT_FOR.as_secs()
     );
     RequestError::of(ErrorClass::Conflict, ErrorCode::Conflict, message)
+}
+
+impl AtNode for ListBackups {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Cluster;
+    type Answer = Vec<Operation>;
+
+    async fn run(self, cluster: &Cluster, _: u16) -> Result<Self::Answer, String> {
+        Ok(cluster.own_backups(self))
+    }
 }

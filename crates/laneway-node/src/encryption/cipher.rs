@@ -28,7 +28,7 @@ pub(crate) fn is_sealed(payload: &[u8]) -> bool {
 
 /// Identifies a key without revealing it: the start of its SHA-256 hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct KeyId(pub(super) [u8; 4]);
+pub(crate) struct KeyId(pub(super) [u8; 4]);
 
 impl KeyId {
     pub(super) fn of_key(key: &[u8; 32]) -> Self {

@@ -1,42 +1,31 @@
 //! Keeps the [`super::inventory`] current by exchanging key ids with every peer.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_raft::Peers;
-use laneway_storage::codec;
 use tokio::time::timeout;
 
-use super::{KeyIds, Keyring};
-use crate::routing::Verb;
+use super::{KeyId, KeyIds, Keyring};
+use crate::routing::{AtNode, Connection, Router, unit_body};
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks a node for the ids of all its master keys. A node before 0.7 has only one, and rejects the call.
+#[derive(Debug)]
 pub(crate) struct ListMasterKeys;
+unit_body!(ListMasterKeys);
 
 impl Keyring {
-    pub(crate) async fn send_master_key_ids(&self, _peer: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.read().inventory.own_masters).into()])
-    }
-
-    /// Takes a peer's key ids and responds with this node's.
-    pub(crate) async fn exchange(&self, peer: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        self.record_peer(peer, codec::decode(body).map_err(|error| error.to_string())?);
-        Ok(vec![codec::encode(&self.read().inventory.own).into()])
-    }
-
-    pub(crate) async fn exchange_with(self: Arc<Self>, peers: Peers, peer: u16) {
-        let _forget = ForgetPeer(&self, peer);
+    pub(crate) async fn exchange_with(&self, router: &Router, peers: Peers, peer: u16) {
+        let _forget = ForgetPeer(self, peer);
         let Some(mut connection) = peers.view(peer) else {
             return;
         };
         loop {
             if self.master_keys.len() > 1 {
-                self.fetch_master_key_ids(&peers, peer).await;
+                self.fetch_master_key_ids(router, peer).await;
             }
             let (own, in_use) = {
                 let inventory = &self.read().inventory;
@@ -48,11 +37,9 @@ impl Keyring {
             let mut delay = EXCHANGE_INTERVAL;
             // A cluster without keys needs no such traffic.
             if in_use {
-                let request = vec![Bytes::from_static(&[KeyIds::NUMBER]), codec::encode(&own).into()];
-                let response = peers.call_small(peer, CALL_TIMEOUT, request).await;
-                match response.ok().and_then(|body| codec::decode(&body).ok()) {
-                    Some(ids) => self.record_peer(peer, ids),
-                    None => delay = RETRY_DELAY,
+                match router.ask_node(peer, CALL_TIMEOUT, &own).await {
+                    Ok(ids) => self.record_peer(peer, ids),
+                    Err(_) => delay = RETRY_DELAY,
                 }
             }
             if let Ok(Err(_closed)) = timeout(delay, connection.changed()).await {
@@ -61,10 +48,8 @@ impl Keyring {
         }
     }
 
-    async fn fetch_master_key_ids(&self, peers: &Peers, peer: u16) {
-        let request = vec![Bytes::from_static(&[ListMasterKeys::NUMBER])];
-        let response = peers.call_small(peer, CALL_TIMEOUT, request).await;
-        if let Some(ids) = response.ok().and_then(|body| codec::decode(&body).ok()) {
+    async fn fetch_master_key_ids(&self, router: &Router, peer: u16) {
+        if let Ok(ids) = router.ask_node(peer, CALL_TIMEOUT, &ListMasterKeys).await {
             self.update(|state| drop(state.inventory.peer_masters.insert(peer, ids)));
         }
     }
@@ -86,5 +71,27 @@ impl Drop for ForgetPeer<'_> {
                 state.inventory.peer_masters.remove(&self.1);
             });
         }
+    }
+}
+
+impl AtNode for ListMasterKeys {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Keyring;
+    type Answer = Vec<KeyId>;
+
+    async fn run(self, keyring: &Keyring, _: u16) -> Result<Vec<KeyId>, String> {
+        Ok(keyring.read().inventory.own_masters.clone())
+    }
+}
+
+impl AtNode for KeyIds {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Keyring;
+    type Answer = KeyIds;
+
+    /// Takes a peer's key ids and responds with this node's.
+    async fn run(self, keyring: &Keyring, from: u16) -> Result<KeyIds, String> {
+        keyring.record_peer(from, self);
+        Ok(keyring.read().inventory.own.clone())
     }
 }

@@ -3,16 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use laneway_core::slots::SlotTable;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Growth;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::routing::Verb;
-use crate::routing::join::join_all;
+use crate::routing::{AtNode, Raw};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -26,20 +23,13 @@ pub(crate) struct DiskCheck {
 impl Growth {
     /// A node that does not respond is no obstacle: it catches up when it is back and has room.
     pub(super) async fn check_disks(&self, check: DiskCheck) -> Result<(), RequestError> {
-        let mut objection = self.disk_objection(check);
-        if let Some(peers) = &self.router.peers {
-            let request = check.to_call();
-            let calls: Vec<_> = peers
-                .nodes()
-                .map(|node| peers.call(node, TIMEOUT, request.clone()))
-                .collect();
-            let remote = join_all(calls)
-                .await
-                .into_iter()
-                .flatten()
-                .find(|text| !text.is_empty());
-            objection = objection.or_else(|| remote.map(|text| String::from_utf8_lossy(&text).into_owned()));
-        }
+        let own = self.disk_objection(check);
+        let responses = self
+            .router
+            .ask_nodes(self.router.all_peers(), TIMEOUT, &check)
+            .await;
+        let remote = responses.received().find(|Raw(text)| !text.is_empty());
+        let objection = own.or_else(|| remote.map(|Raw(text)| String::from_utf8_lossy(&text).into_owned()));
         objection.map_or(Ok(()), |text| {
             Err(RequestError::of(
                 ErrorClass::StorageFull,
@@ -47,11 +37,6 @@ impl Growth {
                 text,
             ))
         })
-    }
-
-    pub(crate) async fn serve_disk_check(&self, _from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
-        let check = codec::decode(request).map_err(|error| error.to_string())?;
-        Ok(vec![self.disk_objection(check).unwrap_or_default().into()])
     }
 
     /// The halves share their files at first. Compaction may then copy the backlog once, and each child the
@@ -77,5 +62,14 @@ impl Growth {
         (replicas.disk.is_low() || needed.saturating_add(reserved) > free).then(|| {
             format!("splitting needs up to {needed} bytes on node {node}, where {free} are free and {reserved} are reserved; free up space first")
         })
+    }
+}
+
+impl AtNode for DiskCheck {
+    type Host = Growth;
+    type Answer = Raw;
+
+    async fn run(self, growth: &Growth, _: u16) -> Result<Raw, String> {
+        Ok(Raw(growth.disk_objection(self).unwrap_or_default().into()))
     }
 }

@@ -6,18 +6,14 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
-use laneway_raft::FeatureLevel;
 use laneway_replica::internal::RetentionNote;
-use laneway_storage::codec;
-use serde::Serialize;
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::access::Principal;
 use crate::messages::{DEFAULT_PROJECT, Messages, Queue};
-use crate::routing::Verb;
+use crate::routing::{AtNode, Connection, ENCODED_UNIT, unit_body};
 
 type Notes = BTreeMap<QueueId, RetentionNote>;
 type NamedNotes = BTreeMap<RetentionSubject, RetentionNote>;
@@ -64,8 +60,9 @@ impl RetentionSubject {
 }
 
 /// Asks a node for its notes. Needs feature level 7.
-#[derive(Serialize)]
+#[derive(Debug)]
 pub(crate) struct ReadRetention;
+unit_body!(ReadRetention, ENCODED_UNIT);
 
 impl Inspector {
     #[doc(hidden)]
@@ -89,23 +86,11 @@ impl Inspector {
         Box::pin(async move { self.name_all(&self.collect_notes().await) })
     }
 
-    pub(crate) async fn send_retention_notes(
-        &self,
-        _from: u16,
-        _request: &[u8],
-    ) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.own_notes()).into()])
-    }
-
     /// Covers this node and, from feature level 7, the peers that respond in time.
     async fn collect_notes(&self) -> Notes {
         let mut all = self.own_notes();
-        if self.router.feature_level() >= FeatureLevel::RELEASE_0_7 {
-            for response in self.ask_peers(ReadRetention.to_call()).await {
-                for (queue, note) in codec::decode::<Notes>(&response).unwrap_or_default() {
-                    all.entry(queue).or_default().merge(note);
-                }
-            }
+        for (queue, note) in self.ask_peers(&ReadRetention).await.received().flatten() {
+            all.entry(queue).or_default().merge(note);
         }
         all
     }
@@ -161,5 +146,15 @@ impl Inspector {
             },
         };
         Some((subject, note))
+    }
+}
+
+impl AtNode for ReadRetention {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Inspector;
+    type Answer = Notes;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<Notes, String> {
+        Ok(inspector.own_notes())
     }
 }

@@ -9,13 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
-use laneway_storage::codec;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -27,7 +25,7 @@ use crate::background::{Runner, Task};
 use crate::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 use crate::messages::rollups::store::{Window, history_bytes_max};
 use crate::messages::{DEFAULT_PROJECT, Error};
-use crate::routing::Verb;
+use crate::routing::AtNode;
 use crate::routing::partial::{counts_are_partial, with_partial_reads};
 
 /// A slow sample is followed by a longer pause, this many times its duration, which bounds the load of
@@ -210,7 +208,7 @@ impl History {
 pub(crate) struct ReadHistory(Option<WallTime>);
 
 #[derive(Debug, Serialize, Deserialize)]
-struct PeerHistory {
+pub(crate) struct PeerHistory {
     /// Messages sent and acknowledged through the peer.
     traffic: (u64, u64),
     samples: Vec<Arc<Sample>>,
@@ -291,21 +289,6 @@ impl Inspector {
         }
     }
 
-    pub(crate) async fn send_history(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let ReadHistory(after) = codec::decode(body).map_err(|error| error.to_string())?;
-        let is_wanted = |sample: &&Arc<Sample>| after.is_some_and(|after| after < sample.at);
-        let response = PeerHistory {
-            traffic: self.traffic(),
-            samples: self
-                .history()
-                .samples(Window::Day)
-                .filter(is_wanted)
-                .cloned()
-                .collect(),
-        };
-        Ok(vec![codec::encode(&response).into()])
-    }
-
     pub(super) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock()
     }
@@ -352,14 +335,10 @@ impl Inspector {
     }
 
     async fn read_history(&self, peer: u16, after: Option<WallTime>) -> Option<PeerHistory> {
-        let request = ReadHistory(after).to_call();
-        let response = self
-            .router
-            .peers
-            .as_ref()?
-            .call(peer, PEER_TIMEOUT, request)
-            .await;
-        codec::decode(&response.ok()?).ok()
+        self.router
+            .ask_node(peer, PEER_TIMEOUT, &ReadHistory(after))
+            .await
+            .ok()
     }
 
     fn is_sample_due(&self, periods: u64) -> bool {
@@ -384,6 +363,24 @@ impl Member {
             .as_ref()
             .is_some_and(|row| row.project == DEFAULT_PROJECT);
         self.kind != Kind::Message || is_default && !self.is_dead_letter_queue
+    }
+}
+
+impl AtNode for ReadHistory {
+    type Host = Inspector;
+    type Answer = PeerHistory;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<PeerHistory, String> {
+        let is_wanted = |sample: &&Arc<Sample>| self.0.is_some_and(|after| after < sample.at);
+        Ok(PeerHistory {
+            traffic: inspector.traffic(),
+            samples: inspector
+                .history()
+                .samples(Window::Day)
+                .filter(is_wanted)
+                .cloned()
+                .collect(),
+        })
     }
 }
 

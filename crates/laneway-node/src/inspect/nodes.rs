@@ -3,17 +3,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Inspector;
 use crate::process;
-use crate::routing::Verb;
-use crate::routing::join::join_all;
 use crate::routing::memory::FullMemory;
+use crate::routing::{AtNode, Connection, Responses, unit_body};
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -33,9 +29,7 @@ impl Inspector {
     pub fn nodes(&self) -> BoxFuture<'_, Vec<NodeUsage>> {
         Box::pin(async move {
             let mut nodes = vec![self.usage()];
-            for response in self.ask_peers(vec![vec![NodeUsage::NUMBER].into()]).await {
-                nodes.extend(codec::decode::<NodeUsage>(&response));
-            }
+            nodes.extend(self.ask_peers(&ReadUsage).await.received());
             nodes.sort_by_key(|usage| usage.node);
             nodes
         })
@@ -47,36 +41,17 @@ impl Inspector {
     pub fn full_nodes(&self) -> BoxFuture<'_, Vec<FullMemory>> {
         Box::pin(async move {
             let mut nodes = Vec::from_iter(self.router.full_memory());
-            if self.router.feature_level() >= FeatureLevel::RELEASE_0_5 {
-                for response in self.ask_peers(vec![vec![FullMemory::NUMBER].into()]).await {
-                    nodes.extend(codec::decode::<Option<FullMemory>>(&response).ok().flatten());
-                }
-            }
+            nodes.extend(self.ask_peers(&ReadFullMemory).await.received().flatten());
             nodes.sort_by_key(|full| full.node);
             nodes
         })
     }
 
     /// The responses of the peers that respond in time.
-    pub(super) async fn ask_peers(&self, call: Vec<Bytes>) -> Vec<Bytes> {
-        let Some(peers) = &self.router.peers else {
-            return Vec::new();
-        };
-        let mut calls = Vec::new();
-        for peer in peers.nodes() {
-            if self.router.raft_id_of(peer).is_some() {
-                calls.push(peers.call_small(peer, PEER_TIMEOUT, call.clone()));
-            }
-        }
-        join_all(calls).await.into_iter().flatten().collect()
-    }
-
-    pub(crate) async fn report_full_memory(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.router.full_memory()).into()])
-    }
-
-    pub(crate) async fn report_usage(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.usage()).into()])
+    pub(super) async fn ask_peers<R: AtNode>(&self, request: &R) -> Responses<R::Answer> {
+        let mut connected = self.router.all_peers();
+        connected.retain(|peer| self.router.raft_id_of(*peer).is_some());
+        self.router.ask_nodes(connected, PEER_TIMEOUT, request).await
     }
 
     fn usage(&self) -> NodeUsage {
@@ -90,5 +65,35 @@ impl Inspector {
             sent: traffic.sent.load(Relaxed),
             acknowledged: traffic.acknowledged.load(Relaxed),
         }
+    }
+}
+
+/// Asks a node for its disk space, memory and counters.
+#[derive(Debug)]
+pub(crate) struct ReadUsage;
+unit_body!(ReadUsage);
+
+impl AtNode for ReadUsage {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Inspector;
+    type Answer = NodeUsage;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<NodeUsage, String> {
+        Ok(inspector.usage())
+    }
+}
+
+/// Asks a node whether its memory for stored state is full.
+#[derive(Debug)]
+pub(crate) struct ReadFullMemory;
+unit_body!(ReadFullMemory);
+
+impl AtNode for ReadFullMemory {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Inspector;
+    type Answer = Option<FullMemory>;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<Self::Answer, String> {
+        Ok(inspector.router.full_memory())
     }
 }

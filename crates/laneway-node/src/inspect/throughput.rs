@@ -1,11 +1,9 @@
 //! A message queue's rates of sends and acks, summed over the nodes.
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::{Inspector, Kind, Scope};
@@ -13,7 +11,7 @@ use crate::messages::Error;
 use crate::messages::history::INTERVALS_PER_STEP;
 use crate::messages::rollups::store::{Gap, Window};
 use crate::messages::traffic::{INTERVAL_US, IntervalCount};
-use crate::routing::Verb;
+use crate::routing::{AtNode, Connection};
 
 /// Asks a node for its counts of these queues. Needs feature level 5.
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,9 +46,7 @@ impl Inspector {
             let (messages, queues) = (&self.messages, Vec::from_iter(members.iter().map(|it| it.id)));
             if !messages.shares_rollups() {
                 let mut counts = self.own_traffic(&queues);
-                for response in self.ask_peers(ReadTraffic(queues).to_call()).await {
-                    counts.extend(codec::decode::<Vec<IntervalCount>>(&response).unwrap_or_default());
-                }
+                counts.extend(self.ask_peers(&ReadTraffic(queues)).await.received().flatten());
                 found.rates = rates(&counts, since, self.now());
                 return Ok(found);
             }
@@ -67,11 +63,6 @@ impl Inspector {
             }
             Ok(found)
         })
-    }
-
-    pub(crate) async fn send_traffic(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let ReadTraffic(queues) = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.own_traffic(&queues)).into()])
     }
 
     fn own_traffic(&self, queues: &[QueueId]) -> Vec<IntervalCount> {
@@ -115,6 +106,16 @@ fn rates(counts: &[IntervalCount], since: WallTime, now: WallTime) -> Vec<Rates>
         )
     };
     (first..=last).map(rates_of).collect()
+}
+
+impl AtNode for ReadTraffic {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Inspector;
+    type Answer = Vec<IntervalCount>;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<Self::Answer, String> {
+        Ok(inspector.own_traffic(&self.0))
+    }
 }
 
 #[cfg(test)]

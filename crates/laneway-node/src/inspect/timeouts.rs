@@ -3,19 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
-use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::Inspector;
 use crate::access::{Permission, Principal};
-use crate::routing::Verb;
+use crate::routing::{AtNode, Connection, ENCODED_UNIT, unit_body};
 
 const SCANNED_PER_PARTITION: usize = 100;
 const KEPT_PER_PROJECT: usize = 20;
@@ -33,8 +30,9 @@ pub struct LateWorkflow {
 }
 
 /// Asks a node for its [`LateWorkflow`]s. Needs feature level 8.
-#[derive(Serialize)]
+#[derive(Debug)]
 pub(crate) struct ReadLateWorkflows;
+unit_body!(ReadLateWorkflows, ENCODED_UNIT);
 
 pub(super) fn find_late_workflows(tables: &MessageTables, now: Stamps) -> Vec<LateWorkflow> {
     let late = tables.late_workflows(now.wall).take(SCANNED_PER_PARTITION);
@@ -82,23 +80,11 @@ impl Inspector {
                 return Vec::new();
             }
             let mut all = self.late_workflows.lock().clone();
-            if self.router.feature_level() >= FeatureLevel::RELEASE_0_8 {
-                for response in self.ask_peers(ReadLateWorkflows.to_call()).await {
-                    all.extend(codec::decode::<Vec<LateWorkflow>>(&response).unwrap_or_default());
-                }
-            }
+            all.extend(self.ask_peers(&ReadLateWorkflows).await.received().flatten());
             all.retain(|late| late.project == caller.project());
             keep_nearest(&mut all, self.messages.now());
             all
         })
-    }
-
-    pub(crate) async fn send_late_workflows(
-        &self,
-        _from: u16,
-        _request: &[u8],
-    ) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&*self.late_workflows.lock()).into()])
     }
 
     /// Takes what this node found in the partitions that it leads, and logs what is new.
@@ -116,5 +102,15 @@ impl Inspector {
             }
         }
         *known = found;
+    }
+}
+
+impl AtNode for ReadLateWorkflows {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Inspector;
+    type Answer = Vec<LateWorkflow>;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<Self::Answer, String> {
+        Ok(inspector.late_workflows.lock().clone())
     }
 }

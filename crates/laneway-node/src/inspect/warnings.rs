@@ -2,18 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::retention::LargeHistory;
 use super::{Inspector, Kind};
 use crate::messages::DEFAULT_PROJECT;
-use crate::routing::Verb;
 use crate::routing::memory::FullMemory;
+use crate::routing::{AtNode, Connection, ENCODED_UNIT, unit_body};
 
 /// What the overview warns of.
 #[derive(Debug)]
@@ -29,16 +27,18 @@ pub struct Warnings {
 }
 
 /// Asks a node for its [`NodeWarnings`]. Needs feature level 6.
-#[derive(Serialize)]
+#[derive(Debug)]
 pub(crate) struct ReadWarnings;
+unit_body!(ReadWarnings, ENCODED_UNIT);
 
 /// Asks a node for the queues that fill it. Needs feature level 7.
-#[derive(Serialize)]
+#[derive(Debug)]
 pub(crate) struct ReadFullQueues;
+unit_body!(ReadFullQueues, ENCODED_UNIT);
 
 /// The warnings of one node, or of several.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct NodeWarnings {
+pub(crate) struct NodeWarnings {
     full: Vec<FullMemory>,
     retry_only: BTreeSet<QueueId>,
     pub(super) histories: Vec<LargeHistory>,
@@ -66,34 +66,20 @@ impl Inspector {
 
     pub(super) async fn collect_warnings(&self) -> NodeWarnings {
         let mut all = self.own_warnings();
-        if self.router.feature_level() >= FeatureLevel::RELEASE_0_6 {
-            for response in self.ask_peers(ReadWarnings.to_call()).await {
-                let peer: NodeWarnings = codec::decode(&response).unwrap_or_default();
-                all.full.extend(peer.full);
-                all.retry_only.extend(peer.retry_only);
-                all.histories.extend(peer.histories);
-            }
+        for peer in self.ask_peers(&ReadWarnings).await.received() {
+            all.full.extend(peer.full);
+            all.retry_only.extend(peer.retry_only);
+            all.histories.extend(peer.histories);
         }
         all
     }
 
-    pub(crate) async fn send_warnings(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.own_warnings()).into()])
-    }
-
     async fn full_queues(&self, full_nodes: &[FullMemory]) -> BTreeSet<QueueId> {
         let mut queues = BTreeSet::from_iter(self.router.full_queues());
-        if !full_nodes.is_empty() && self.router.feature_level() >= FeatureLevel::RELEASE_0_7 {
-            for response in self.ask_peers(ReadFullQueues.to_call()).await {
-                let of_peer: Vec<QueueId> = codec::decode(&response).unwrap_or_default();
-                queues.extend(of_peer);
-            }
+        if !full_nodes.is_empty() {
+            queues.extend(self.ask_peers(&ReadFullQueues).await.received().flatten());
         }
         queues
-    }
-
-    pub(crate) async fn send_full_queues(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.router.full_queues()).into()])
     }
 
     fn own_warnings(&self) -> NodeWarnings {
@@ -114,5 +100,25 @@ impl Inspector {
             Some((Kind::Lane, queue.name.clone()))
         };
         ids.into_iter().filter_map(named).collect()
+    }
+}
+
+impl AtNode for ReadWarnings {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Inspector;
+    type Answer = NodeWarnings;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<NodeWarnings, String> {
+        Ok(inspector.own_warnings())
+    }
+}
+
+impl AtNode for ReadFullQueues {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Inspector;
+    type Answer = Vec<QueueId>;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<Vec<QueueId>, String> {
+        Ok(inspector.router.full_queues())
     }
 }

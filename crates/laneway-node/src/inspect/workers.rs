@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
 use laneway_replica::clock::Clock;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -17,8 +15,7 @@ use super::queues::Figures;
 use super::{Inspector, Kind, Member, Scope};
 use crate::access::Principal;
 use crate::messages::{DEFAULT_PROJECT, Error, QueueRef};
-use crate::routing::Verb;
-use crate::routing::join::join_all;
+use crate::routing::AtNode;
 use crate::waiting::workers::{Consumer, Listing, Source, Worker};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -101,11 +98,6 @@ impl Inspector {
         }
     }
 
-    pub(crate) async fn send_workers(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.local_workers(&request)).into()])
-    }
-
     /// The backlogs of which nothing is in flight. A client that holds messages may be silent until it
     /// settles them.
     async fn idle_backlogs(&self, members: &[Member]) -> Result<Vec<(Option<String>, u64)>, Error> {
@@ -136,20 +128,12 @@ impl Inspector {
             request.0.entry(project.to_owned()).or_default().insert(member.id);
         }
         let (mut workers, mut listings) = (QueueWorkers::default(), vec![self.local_workers(&request)]);
-        if let Some(peers) = &self.router.peers {
-            let body = request.to_call();
-            let (responding, mut calls) = (self.router.responding_peers(), Vec::new());
-            for peer in &responding {
-                calls.push(peers.call(*peer, PEER_TIMEOUT, body.clone()));
-            }
-            workers.missing_nodes = peers.nodes().collect();
-            for (response, peer) in join_all(calls).await.into_iter().zip(responding) {
-                if let Some(listing) = response.ok().and_then(|bytes| codec::decode(&bytes).ok()) {
-                    listings.push(listing);
-                    workers.missing_nodes.retain(|node| *node != peer);
-                }
-            }
-        }
+        let responses = self
+            .router
+            .ask_nodes(self.router.responding_peers(), PEER_TIMEOUT, &request)
+            .await;
+        workers.missing_nodes = responses.missing(self.router.all_peers());
+        listings.extend(responses.received());
         let now = self.router.replicas.clock.wall_us();
         for listing in listings {
             workers.is_truncated |= listing.is_truncated;
@@ -175,5 +159,14 @@ impl Inspector {
             all.is_truncated |= listing.is_truncated;
         }
         all
+    }
+}
+
+impl AtNode for ListWorkers {
+    type Host = Inspector;
+    type Answer = Listing;
+
+    async fn run(self, inspector: &Inspector, _: u16) -> Result<Listing, String> {
+        Ok(inspector.local_workers(&self))
     }
 }

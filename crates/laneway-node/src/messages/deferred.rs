@@ -6,19 +6,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::Setting;
 use laneway_core::internal::jobs::{JobFilter, JobState};
 use laneway_replica::partition::{PartitionHandle, Running};
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{Messages, Queue};
 use crate::api::RequestError;
-use crate::routing::Verb;
-use crate::routing::join::join_all;
+use crate::routing::{AtNode, Connection};
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -93,21 +90,14 @@ impl Messages {
         {
             return None;
         }
-        let body = request.to_call();
-        let mut calls = Vec::new();
-        for node in nodes {
-            calls.push(peers.call_small(node, NODE_TIMEOUT, body.clone()));
-        }
-        for response in join_all(calls).await {
-            let confirmed: Option<Vec<PartitionId>> = codec::decode(&response.ok()?).ok()?;
+        let responses = self
+            .router
+            .ask_nodes(Vec::from_iter(nodes), NODE_TIMEOUT, &request)
+            .await;
+        for confirmed in responses.all().ok()? {
             holders.extend(confirmed?);
         }
         Some(holders)
-    }
-
-    pub(crate) async fn confirm_deletion(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.confirm_here(request).await).into()])
     }
 
     async fn confirm_here(&self, request: ConfirmDeletion) -> Option<Vec<PartitionId>> {
@@ -146,4 +136,14 @@ fn has_data(running: &Running, id: QueueId) -> bool {
         ..JobFilter::default()
     };
     tables.lane_count(id) > 0 || !tables.list_jobs(&waiting, 1, running.now().wall).0.is_empty()
+}
+
+impl AtNode for ConfirmDeletion {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Messages;
+    type Answer = Option<Vec<PartitionId>>;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<Self::Answer, String> {
+        Ok(messages.confirm_here(self).await)
+    }
 }

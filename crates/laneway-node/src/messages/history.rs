@@ -16,7 +16,7 @@ use super::rollups::store::{Cell, Gap, Key, Window};
 use super::traffic::IntervalCount;
 use super::{Messages, Queue};
 use crate::access::Principal;
-use crate::routing::Verb;
+use crate::routing::AtNode;
 
 /// The intervals of traffic in one step of a day's chart, which is 15 minutes.
 pub(crate) const INTERVALS_PER_STEP: u64 = 30;
@@ -192,17 +192,9 @@ impl Messages {
         self.rollups.store.lock().gaps(queue.queue_id(), from, now)
     }
 
-    pub(crate) async fn send_job_names(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let ReadNames(queue) = codec::decode(body).map_err(|error| error.to_string())?;
-        let names = self.own_names(queue).into_iter();
-        let tallies = BTreeMap::from_iter(names.map(|(name, counts)| (name, counts.ended)));
-        Ok(vec![codec::encode(&tallies).into()])
-    }
-
     async fn unshared_names(&self, queue: QueueId) -> JobFigures {
         let mut names = self.own_names(queue);
-        let call = ReadNames(queue).to_call();
-        let (shares, missing_nodes) = self.ask_each_peer::<BTreeMap<String, Tally>>(call).await;
+        let (shares, missing_nodes) = self.ask_each_peer(&ReadNames(queue)).await;
         for (name, tally) in shares.into_iter().flatten() {
             names.entry(name).or_default().ended.merge(&tally);
         }
@@ -240,5 +232,15 @@ impl Messages {
         let store = self.rollups.store.lock();
         let wanted = store.of(queue).filter(|(key, cell)| is_wanted(key, cell));
         wanted.map(|(_, cell)| cell.clone()).collect()
+    }
+}
+
+impl AtNode for ReadNames {
+    type Host = Messages;
+    type Answer = BTreeMap<String, Tally>;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<Self::Answer, String> {
+        let names = messages.own_names(self.0).into_iter();
+        Ok(names.map(|(name, counts)| (name, counts.ended)).collect())
     }
 }

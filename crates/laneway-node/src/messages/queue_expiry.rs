@@ -11,13 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, QueueId};
 use laneway_core::internal::controls::Setting;
 use laneway_core::messages::{AdminAction, QueueAction};
-use laneway_storage::codec;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -26,7 +23,7 @@ use super::{Error, Messages, Queue};
 use crate::access::Access;
 use crate::api::RequestError;
 use crate::background::Next;
-use crate::routing::Verb;
+use crate::routing::AtNode;
 use crate::routing::join::join_all;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -164,11 +161,6 @@ impl Messages {
         })))
     }
 
-    pub(crate) async fn send_used_queues(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.used_queues(request)).into()])
-    }
-
     fn used_queues(&self, ListUsedQueues(within): ListUsedQueues) -> UsedQueues {
         self.catalog(|catalog| {
             let mut used_until = self.usage.used_until.lock();
@@ -181,23 +173,12 @@ impl Messages {
     }
 
     /// `None` unless every node responds. `own` is this node's response.
-    async fn ask_all_nodes<R: Verb + Serialize, T: DeserializeOwned>(
-        &self,
-        request: R,
-        own: T,
-    ) -> Option<Vec<T>> {
-        let mut responses = vec![own];
-        if let Some(peers) = &self.router.peers {
-            let body = request.to_call();
-            let mut calls = Vec::new();
-            for peer in peers.nodes() {
-                calls.push(peers.call(peer, PEER_TIMEOUT, body.clone()));
-            }
-            for response in join_all(calls).await {
-                responses.push(codec::decode(&response.ok()?).ok()?);
-            }
-        }
-        Some(responses)
+    async fn ask_all_nodes<R: AtNode>(&self, request: R, own: R::Answer) -> Option<Vec<R::Answer>> {
+        let responses = self
+            .router
+            .ask_nodes(self.router.all_peers(), PEER_TIMEOUT, &request)
+            .await;
+        Some(std::iter::once(own).chain(responses.all().ok()?).collect())
     }
 
     async fn delete_expired(&self, access: &Access, countdowns: &mut Countdowns) -> Result<(), Error> {
@@ -251,4 +232,13 @@ impl Messages {
 fn expires_after(queue: &Queue) -> Option<Duration> {
     let seconds = queue.get(Setting::EXPIRES_AFTER)?;
     Some(Duration::from_secs(seconds.into()))
+}
+
+impl AtNode for ListUsedQueues {
+    type Host = Messages;
+    type Answer = UsedQueues;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<UsedQueues, String> {
+        Ok(messages.used_queues(self))
+    }
 }

@@ -1,4 +1,4 @@
-//! The calls between nodes: each verb's number, feature level, request type and handler, in one table.
+//! The calls between nodes: each verb's number, feature level, request type and host, in one table.
 
 #[cfg(test)]
 mod tests;
@@ -14,7 +14,7 @@ use laneway_replica::partition::PushAsk;
 use super::Inner;
 use crate::routing::call::{Handler, PeerCall, serve};
 use crate::routing::wire::WireError;
-use crate::routing::{GroupVerb, Verb, fanout};
+use crate::routing::{GroupVerb, Verb, at_node, fanout};
 use crate::{
     access, backup, cluster, dead_letters, encryption, growth, lanes, messages, registry, relay, routing,
     state, transactions, waiting,
@@ -52,15 +52,13 @@ fn serve_envelope(node: &Inner, envelope: Bytes) -> Response<'_> {
 macro_rules! verbs {
     (
         at_leader { $($number:literal, level $level:tt: $request:ty => $host:ident,)* }
-        at_node {
-            $($node_number:literal, level $node_level:tt: $frame:ty => $owner:ident.$handler:ident,)*
-        }
+        at_node { $($node_number:literal, level $node_level:tt: $node_request:ty => $owner:ident,)* }
     ) => {
         $(impl Verb for $request {
             const NUMBER: u8 = $number;
             const LEVEL: FeatureLevel = FeatureLevel($level);
         })*
-        $(impl Verb for $frame {
+        $(impl Verb for $node_request {
             const NUMBER: u8 = $node_number;
             const LEVEL: FeatureLevel = FeatureLevel($node_level);
         })*
@@ -68,7 +66,7 @@ macro_rules! verbs {
         fn level_of(verb: u8) -> Option<FeatureLevel> {
             match verb {
                 $($number => Some(<$request as Verb>::LEVEL),)*
-                $($node_number => Some(<$frame as Verb>::LEVEL),)*
+                $($node_number => Some(<$node_request as Verb>::LEVEL),)*
                 fanout::VERB => Some(fanout::LEVEL),
                 _ => None,
             }
@@ -81,13 +79,17 @@ macro_rules! verbs {
             }
         }
 
+        /// Each verb for a node, with a function that decodes and encodes its request and its response.
+        #[cfg(test)]
+        const AT_NODE: &[(u8, tests::Recode)] = &[$(($node_number, tests::recode::<$node_request>),)*];
+
         #[deny(unreachable_patterns, reason = "two verbs must not share a number")]
         fn dispatch(node: &Inner, from: u16, body: Bytes) -> Response<'_> {
             debug_assert_level(node, &body);
             let call = match body.first().copied() {
                 Some(verb @ ($($number)|*)) => handler(node, verb).expect("both come from one table"),
                 Some(fanout::VERB) => return serve_envelope(node, body.slice(1..)),
-                $(Some($node_number) => return Box::pin(async move { node.$owner.$handler(from, &body[1..]).await }),)*
+                $(Some($node_number) => return at_node::serve::<$node_request>(&node.$owner, from, body.slice(1..)),)*
                 Some(ESCAPE) => return refuse(WireError::Verb(ESCAPE)),
                 other => return refuse(other.map_or(WireError::Short, WireError::Verb)),
             };
@@ -98,8 +100,9 @@ macro_rules! verbs {
 
 // Numbers are never reused. 92 is the envelope that carries many reads.
 //
-// A verb's level is that of the release that added it, and its caller must check that the cluster has reached
-// it. The verbs of 0.2 have level 1, because no older release can connect.
+// A verb's level is that of the release that added it. The caller of a leader must check that the cluster has
+// reached it, and `ask_node` does so itself. The verbs of 0.2 have level 1, because no older release can
+// connect.
 verbs! {
     at_leader {
         1, level 1: PushAsk => replicas,
@@ -267,45 +270,45 @@ verbs! {
         254, level ANY: super::dev::advance::HasWorkDue => replicas,
     }
     at_node {
-        15, level 1: cluster::Founded => cluster.founded,
-        21, level 1: cluster::Pong => cluster.ping,
-        22, level 1: cluster::corruption::MarkCorrupt => cluster.marked_corrupt_by,
-        50, level 1: encryption::KeyIds => keyring.exchange,
-        51, level ANY: crate::inspect::workers::ListWorkers => inspector.send_workers,
-        52, level 5: routing::memory::FullMemory => inspector.report_full_memory,
-        54, level 5: messages::history::ReadNames => messages.send_job_names,
-        57, level ANY: encryption::ListMasterKeys => keyring.send_master_key_ids,
-        81, level 1: relay::Relay => relay.serve,
-        94, level 6: messages::controls::dispatch::SurveyNode => messages.serve_survey,
-        95, level 6: messages::controls::dispatch::UrgentSent => messages.serve_urgent_sent,
-        106, level 1: crate::inspect::NodeUsage => inspector.report_usage,
-        139, level 6: waiting::EndedJobs => waiters.receive_ends,
-        140, level 1: waiting::ReadyUpdates => waiters.receive_updates,
-        141, level 1: routing::layout::KnownLayout => cluster.send_layout,
-        142, level 1: cluster::placement::NodeReport => cluster.send_report,
-        143, level 1: cluster::placement::OpenReplica => cluster.open_replica,
-        153, level 1: growth::DiskCheck => growth.serve_disk_check,
-        154, level ANY: messages::deferred::ConfirmDeletion => messages.confirm_deletion,
-        161, level 1: routing::features::PinLevel => router.serve_pin,
-        162, level 6: messages::controls::held_clock::ReadHeldClock => messages.send_held_clock,
-        172, level 1: backup::source::Fetch => router.serve_backup,
-        175, level 4: backup::log::ReadLog => router.serve_log,
-        185, level 8: messages::rollups::exchange::ShareCells => messages.receive_cells,
-        186, level 8: messages::rollups::exchange::ReadCells => messages.send_cells,
-        191, level 3: cluster::recovery::Request => cluster.serve_recovery,
-        196, level 8: crate::inspect::timeouts::ReadLateWorkflows => inspector.send_late_workflows,
-        203, level 3: cluster::requests::ListBackups => cluster.serve_backups,
-        204, level 6: cluster::load::NodeLoad => cluster.send_load,
-        205, level 6: crate::inspect::warnings::ReadWarnings => inspector.send_warnings,
-        206, level ANY: messages::queue_expiry::advance::ListIdleTimes => messages.send_idle_times,
-        207, level 7: crate::inspect::expiry::ReadRetention => inspector.send_retention_notes,
-        208, level 7: crate::inspect::warnings::ReadFullQueues => inspector.send_full_queues,
-        211, level 3: cluster::replica_views::ReplicaView => cluster.send_replica_views,
-        216, level 3: crate::inspect::history::ReadHistory => inspector.send_history,
-        217, level 5: transactions::running::IsRunning => transactions.serve_is_running,
-        219, level 5: crate::inspect::throughput::ReadTraffic => inspector.send_traffic,
-        249, level 6: waiting::lost::RelayLost => waiters.relay_lost,
-        250, level 5: messages::queue_expiry::ListUsedQueues => messages.send_used_queues,
+        15, level 1: cluster::Founded => cluster,
+        21, level 1: cluster::Ping => cluster,
+        22, level 1: cluster::corruption::MarkCorrupt => cluster,
+        50, level 1: encryption::KeyIds => keyring,
+        51, level ANY: crate::inspect::workers::ListWorkers => inspector,
+        52, level 5: crate::inspect::nodes::ReadFullMemory => inspector,
+        54, level 5: messages::history::ReadNames => messages,
+        57, level ANY: encryption::ListMasterKeys => keyring,
+        81, level 1: relay::Relayed => relay,
+        94, level 6: messages::controls::dispatch::SurveyNode => messages,
+        95, level 6: messages::controls::dispatch::UrgentSent => messages,
+        106, level 1: crate::inspect::nodes::ReadUsage => inspector,
+        139, level 6: waiting::EndedJobs => waiters,
+        140, level 1: waiting::ReadyUpdates => waiters,
+        141, level 1: cluster::placement::ReadLayout => cluster,
+        142, level 1: cluster::placement::ReadNodeReport => cluster,
+        143, level 1: cluster::placement::OpenReplica => cluster,
+        153, level 1: growth::DiskCheck => growth,
+        154, level ANY: messages::deferred::ConfirmDeletion => messages,
+        161, level 1: routing::features::PinLevel => router,
+        162, level 6: messages::controls::held_clock::ReadHeldClock => messages,
+        172, level 1: backup::source::FetchFrom => router,
+        175, level 4: backup::log::ReadLog => router,
+        185, level 8: messages::rollups::exchange::ShareCells => messages,
+        186, level 8: messages::rollups::exchange::ReadCells => messages,
+        191, level 3: cluster::recovery::Request => cluster,
+        196, level 8: crate::inspect::timeouts::ReadLateWorkflows => inspector,
+        203, level 3: cluster::requests::ListBackups => cluster,
+        204, level 6: cluster::load::ReadLoad => cluster,
+        205, level 6: crate::inspect::warnings::ReadWarnings => inspector,
+        206, level ANY: messages::queue_expiry::advance::ListIdleTimes => messages,
+        207, level 7: crate::inspect::expiry::ReadRetention => inspector,
+        208, level 7: crate::inspect::warnings::ReadFullQueues => inspector,
+        211, level 3: cluster::replica_views::ReadReplicaViews => cluster,
+        216, level 3: crate::inspect::history::ReadHistory => inspector,
+        217, level 5: transactions::running::IsRunning => transactions,
+        219, level 5: crate::inspect::throughput::ReadTraffic => inspector,
+        249, level 6: waiting::lost::RelayLost => waiters,
+        250, level 5: messages::queue_expiry::ListUsedQueues => messages,
     }
 }
 

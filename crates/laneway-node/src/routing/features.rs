@@ -26,11 +26,10 @@ use laneway_core::registry::{Write, tables};
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
 use laneway_replica::Replicas;
 use laneway_replica::internal::{LEVEL_KEY, stored_level};
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{AtLeader, Router, Verb};
+use super::{AtLeader, AtNode, Router};
 use crate::api::{ErrorClass, ErrorCode, FeatureSupport, RequestError};
 use crate::background::{report_error, report_request_error};
 
@@ -194,18 +193,8 @@ impl Router {
         if node == self.local.identity().node {
             return self.pin(level).await;
         }
-        let peers = self.peers.as_ref().ok_or("this node has no peers")?;
-        let request = vec![
-            Bytes::from_static(&[PinLevel::NUMBER]),
-            codec::encode(&level).into(),
-        ];
-        let response = peers.call(node, PIN_TIMEOUT, request).await;
-        codec::decode(&response.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
-    }
-
-    pub(crate) async fn serve_pin(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let level = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.pin(level).await?).into()])
+        let response = self.ask_node(node, PIN_TIMEOUT, &PinLevel(level)).await;
+        response.map_err(|error| error.to_string())
     }
 
     /// Closes this node's data directory and peer port to binaries below `level`.
@@ -302,8 +291,18 @@ fn conflict(message: String) -> RequestError {
     RequestError::of(ErrorClass::Conflict, ErrorCode::Conflict, message)
 }
 
-/// Asks a node to pin the level that follows the verb. The response is its [`FeatureSupport`].
-pub(crate) struct PinLevel;
+/// Asks a node to pin this level.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PinLevel(FeatureLevel);
+
+impl AtNode for PinLevel {
+    type Host = Router;
+    type Answer = FeatureSupport;
+
+    async fn run(self, router: &Router, _: u16) -> Result<FeatureSupport, String> {
+        router.pin(self.0).await
+    }
+}
 
 /// Raises the cluster to the highest level that all members support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

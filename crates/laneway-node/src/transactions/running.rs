@@ -4,15 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::BundleId;
-use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::Transactions;
-use crate::routing::Verb;
+use crate::routing::{AtNode, Connection};
 
 /// An id's highest 16 bits are its gateway's node number. Before release 0.5 they were random too.
 const RANDOM_BITS: u32 = 112;
@@ -63,19 +60,16 @@ impl Transactions {
         if node == router.local.identity().node {
             return self.running.lock().contains(&id);
         }
-        let Some(peers) = &router.peers else {
-            return false;
-        };
-        if router.feature_level() < FeatureLevel::RELEASE_0_5 || !router.liveness.answers(node) {
-            return false;
-        }
-        let request = IsRunning(id).to_call();
-        let response = peers.call_small(node, CALL_TIMEOUT, request).await;
-        response.is_ok_and(|response| codec::decode(&response).unwrap_or(false))
+        router.liveness.answers(node) && router.ask_node(node, CALL_TIMEOUT, &IsRunning(id)).await == Ok(true)
     }
+}
 
-    pub(crate) async fn serve_is_running(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let IsRunning(id) = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.running.lock().contains(&id)).into()])
+impl AtNode for IsRunning {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Transactions;
+    type Answer = bool;
+
+    async fn run(self, transactions: &Transactions, _: u16) -> Result<bool, String> {
+        Ok(transactions.running.lock().contains(&self.0))
     }
 }

@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
-use laneway_raft::{FeatureLevel, Peers};
+use laneway_raft::FeatureLevel;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
-use laneway_storage::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -19,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{Board, Probe, Query, Waiters};
 use crate::api::RequestError;
-use crate::routing::{AtLeader, Verb};
+use crate::routing::{AtLeader, AtNode, Done, Router};
 
 const SUBSCRIPTION_TTL: Duration = Duration::from_secs(3);
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -151,7 +149,7 @@ impl Feed {
     }
 
     /// Runs until aborted.
-    pub(super) async fn send_to(self: Arc<Self>, peers: Peers, node: u16) {
+    pub(super) async fn send_to(&self, router: &Router, node: u16) {
         let filled = Arc::clone(&self.state.lock().outboxes.entry(node).or_default().filled);
         loop {
             filled.notified().await;
@@ -164,10 +162,10 @@ impl Feed {
                 )
             };
             if !updates.0.is_empty() {
-                drop(peers.call(node, SEND_TIMEOUT, updates.to_call()).await);
+                drop(router.ask_node(node, SEND_TIMEOUT, &updates).await);
             }
             if !ends.0.is_empty() {
-                drop(peers.call(node, SEND_TIMEOUT, ends.to_call()).await);
+                drop(router.ask_node(node, SEND_TIMEOUT, &ends).await);
             }
             if !updates.0.is_empty() || !ends.0.is_empty() {
                 tokio::time::sleep(BATCH_PAUSE).await;
@@ -240,22 +238,30 @@ impl Waiters {
             .at_route_with(self, Instant::now(), route, SubscribeEnd { node, id });
         Box::pin(call).await.unwrap_or(false)
     }
+}
 
-    pub(crate) async fn receive_ends(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let EndedJobs(ends) = codec::decode(body).map_err(|error| error.to_string())?;
-        for (partition, id) in ends {
-            if let Some(handle) = self.replicas.handle(partition) {
+impl AtNode for EndedJobs {
+    type Host = Waiters;
+    type Answer = Done;
+
+    async fn run(self, waiters: &Waiters, _: u16) -> Result<Done, String> {
+        for (partition, id) in self.0 {
+            if let Some(handle) = waiters.replicas.handle(partition) {
                 handle.ends.signal(id);
             }
         }
-        Ok(Vec::new())
+        Ok(Done)
     }
+}
 
-    pub(crate) async fn receive_updates(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let ReadyUpdates(updates) = codec::decode(body).map_err(|error| error.to_string())?;
-        for ((partition, key), count) in updates {
-            self.board.publish(partition, &key, count);
+impl AtNode for ReadyUpdates {
+    type Host = Waiters;
+    type Answer = Done;
+
+    async fn run(self, waiters: &Waiters, _: u16) -> Result<Done, String> {
+        for ((partition, key), count) in self.0 {
+            waiters.board.publish(partition, &key, count);
         }
-        Ok(Vec::new())
+        Ok(Done)
     }
 }

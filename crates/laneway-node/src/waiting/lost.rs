@@ -18,7 +18,6 @@ use laneway_core::partition::PartitionMachine;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
-use laneway_storage::codec;
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
@@ -29,7 +28,7 @@ use super::Waiters;
 use crate::api::RequestError;
 use crate::routing::join::join_all;
 use crate::routing::liveness::SILENT_AFTER;
-use crate::routing::{AtLeader, Verb};
+use crate::routing::{AtLeader, AtNode, Done};
 
 /// A receipt's nonce has a lease's number above these bits, which hold the message's index in its batch.
 const INDEX_BITS: u32 = 7;
@@ -196,33 +195,19 @@ impl Waiters {
 
     /// The broken link that lost the response also keeps this node from that leader.
     async fn ask_through_peer(&self, request: &ReleaseLost) -> bool {
-        let Some(peers) = &self.router.peers else {
+        let Some(peer) = self.router.answering_peers().into_iter().choose(&mut rand::rng()) else {
             return false;
         };
-        let responding = peers.nodes().filter(|peer| self.router.liveness.answers(*peer));
-        let Some(peer) = responding.choose(&mut rand::rng()) else {
-            return false;
-        };
-        let body = vec![
-            Bytes::from_static(&[RelayLost::NUMBER]),
-            codec::encode(request).into(),
-        ];
-        peers.call(peer, SILENT_AFTER, body).await.is_ok()
-    }
-
-    pub(crate) async fn relay_lost(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request: ReleaseLost = codec::decode(body).map_err(|error| error.to_string())?;
-        if self.ask_leaders(&request).await {
-            Ok(Vec::new())
-        } else {
-            Err("a partition is unavailable".to_owned())
-        }
+        self.router
+            .ask_node(peer, SILENT_AFTER, &RelayLost(request.clone()))
+            .await
+            .is_ok()
     }
 }
 
 /// Asks a node to send a [`ReleaseLost`] to every partition. Needs feature level 6.
-#[derive(Debug)]
-pub(crate) struct RelayLost;
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RelayLost(ReleaseLost);
 
 async fn search_queue(waiters: Weak<Waiters>, queue: QueueId) {
     while let Some(waiters) = waiters.upgrade()
@@ -308,5 +293,18 @@ impl AtLeader for ReleaseLost {
         let proposals: Vec<_> = commands.await?.into_iter().map(propose).collect();
         let replies = join_all(proposals).await;
         replies.into_iter().try_for_each(|reply| reply.map(drop))
+    }
+}
+
+impl AtNode for RelayLost {
+    type Host = Waiters;
+    type Answer = Done;
+
+    async fn run(self, waiters: &Waiters, _: u16) -> Result<Done, String> {
+        if waiters.ask_leaders(&self.0).await {
+            Ok(Done)
+        } else {
+            Err("a partition is unavailable".to_owned())
+        }
     }
 }

@@ -73,8 +73,8 @@ impl Cluster {
             let deadline = router.leader_deadline();
             let cancelled = router.at_group_with(self, deadline, PartitionId::CATALOG, CancelChange(id));
             let operation = cancelled.await?;
-            if let (Some(peers), Some(leader)) = (&router.peers, router.leader_of(PartitionId::CATALOG)) {
-                self.fetch_layout(peers, leader, u64::MAX).await;
+            if let Some(leader) = router.leader_of(PartitionId::CATALOG) {
+                self.fetch_layout(leader, u64::MAX).await;
             }
             return Ok(operation);
         }

@@ -90,11 +90,11 @@ impl Cluster {
         dry_run: bool,
     ) -> Result<Placement, RequestError> {
         let router = &self.router;
-        let Some(peers) = &router.peers else {
+        if router.peers.is_none() {
             return Err(conflict(
                 "this node runs by itself: list it under [[nodes]] in its cluster file and restart it, or try laneway dev --nodes 3",
             ));
-        };
+        }
         router
             .require_level(FeatureLevel::SCALE_OUT, "managing replica placement")
             .await?;
@@ -109,7 +109,7 @@ impl Cluster {
         let placement = changed.map_err(|error| error.advising("retry the change, which is idempotent"))?;
         // The caller polls this node for progress next, which must not show the state before the change.
         if let Some(leader) = router.leader_of(PartitionId::CATALOG) {
-            self.fetch_layout(peers, leader, u64::MAX).await;
+            self.fetch_layout(leader, u64::MAX).await;
         }
         Ok(self.with_overrides(placement))
     }

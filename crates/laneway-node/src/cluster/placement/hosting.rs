@@ -4,19 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::node_number;
 use laneway_replica::Replicas;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{CALL_TIMEOUT, Cluster};
 use crate::api::RequestError;
 use crate::background::report_error;
-use crate::routing::{AtLeader, Confirm, Verb};
+use crate::routing::{AtLeader, AtNode, Confirm, Done};
 
 /// Replicas that are copied to one node at a time.
 const INCOMING_MAX: usize = 2;
@@ -57,14 +55,9 @@ impl AtLeader for IsRemoved {
 impl Cluster {
     /// Returns whether the replica is open there.
     pub(super) async fn open_at(&self, node: u16, request: OpenReplica) -> bool {
-        let Some(peers) = &self.router.peers else {
-            return false;
-        };
-        let body = vec![
-            Bytes::from_static(&[OpenReplica::NUMBER]),
-            codec::encode(&request).into(),
-        ];
-        request.partition == PartitionId::CATALOG || peers.call(node, CALL_TIMEOUT, body).await.is_ok()
+        self.router.peers.is_some()
+            && (request.partition == PartitionId::CATALOG
+                || self.router.ask_node(node, CALL_TIMEOUT, &request).await.is_ok())
     }
 
     /// Asks a joining node to open a partition that a split created. Its catalog may not list that partition
@@ -77,8 +70,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn open_replica(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let OpenReplica { partition, is_member } = codec::decode(body).map_err(|error| error.to_string())?;
+    async fn open_replica(&self, OpenReplica { partition, is_member }: OpenReplica) -> Result<Done, String> {
         let us = self.router.local.identity().node;
         let is_assigned = self
             .router
@@ -109,7 +101,7 @@ impl Cluster {
             tracing::debug!(%partition, %error, "cannot open a replica yet");
             return Err(error.to_string());
         }
-        Ok(Vec::new())
+        Ok(Done)
     }
 
     /// Whether `child` comes from a replica here that has moved away, and has no leader to update or delete
@@ -197,5 +189,14 @@ impl Cluster {
                 }
             }
         }
+    }
+}
+
+impl AtNode for OpenReplica {
+    type Host = Cluster;
+    type Answer = Done;
+
+    async fn run(self, cluster: &Cluster, _: u16) -> Result<Done, String> {
+        cluster.open_replica(self).await
     }
 }

@@ -3,17 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{Peers, node_number};
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::{CALL_TIMEOUT, Cluster};
 use crate::api::NodeHealth;
-use crate::routing::Verb;
-use crate::routing::join::join_all;
 use crate::routing::layout::Layout;
+use crate::routing::{AtNode, unit_body};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
@@ -100,24 +97,10 @@ impl Survey {
 impl Cluster {
     pub(super) async fn survey(&self) -> Survey {
         let peers = self.router.peers.as_ref();
-        let ask = |node| async move {
-            let response = peers?
-                .call(
-                    node,
-                    CALL_TIMEOUT,
-                    vec![Bytes::from_static(&[NodeReport::NUMBER])],
-                )
-                .await;
-            codec::decode::<NodeReport>(&response.ok()?).ok()
-        };
-        let alive: Vec<_> = peers
-            .into_iter()
-            .flat_map(Peers::nodes)
-            .filter(|node| self.router.liveness.answers(*node))
-            .collect();
-        let reports = join_all(alive.into_iter().map(ask)).await;
+        let alive = self.router.answering_peers();
+        let reports = self.router.ask_nodes(alive, CALL_TIMEOUT, &ReadNodeReport).await;
         let mut survey = Survey::default();
-        for mut report in reports.into_iter().flatten().chain([self.report()]) {
+        for mut report in reports.received().chain([self.report()]) {
             for (id, group) in report.led.drain(..) {
                 // The catalog forgets a deletion only once every partition is known to have applied it.
                 if let Some(handle) = self.replicas.handle(id) {
@@ -150,10 +133,6 @@ impl Cluster {
             }
         }
         survey
-    }
-
-    pub(crate) async fn send_report(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.report()).into()])
     }
 
     fn report(&self) -> NodeReport {
@@ -199,5 +178,19 @@ impl Cluster {
             bytes: self.replica_bytes(id),
             catalog_version: partition.map_or(0, |partition| partition.known_catalog_version()),
         })
+    }
+}
+
+/// Asks a node for its disk space and the groups that it leads.
+#[derive(Debug)]
+pub(crate) struct ReadNodeReport;
+unit_body!(ReadNodeReport);
+
+impl AtNode for ReadNodeReport {
+    type Host = Cluster;
+    type Answer = NodeReport;
+
+    async fn run(self, cluster: &Cluster, _: u16) -> Result<NodeReport, String> {
+        Ok(cluster.report())
     }
 }

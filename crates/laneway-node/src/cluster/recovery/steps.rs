@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::inventory::Inventory;
 use super::plan::{Force, LostSplit, Step};
 use crate::cluster::Cluster;
-use crate::routing::Verb;
+use crate::routing::{AskError, AtNode};
 
 const INVENTORY_WAIT: Duration = Duration::from_secs(15);
 
@@ -38,7 +38,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Response {
+pub(crate) enum Response {
     Inventory(Box<Inventory>),
     Done,
     /// Nothing was done.
@@ -58,35 +58,22 @@ impl Cluster {
         node: u16,
         request: Request,
     ) -> Result<Response, CallError> {
-        let is_remote = node != self.router.local.identity().node;
-        let Some(peers) = self.router.peers.as_ref().filter(|_| is_remote) else {
+        if self.router.peers.is_none() || node == self.router.local.identity().node {
             return self.run_to_end(request).await.map_err(CallError::Failed);
-        };
+        }
         let wait = if matches!(request, Request::Inventory) {
             INVENTORY_WAIT
         } else {
             STEP_WAIT
         };
-        let body = vec![
-            Bytes::from_static(&[Request::NUMBER]),
-            codec::encode(&request).into(),
-        ];
-        match peers.call(node, wait, body).await {
-            Ok(response) => codec::decode(&response).map_err(|error| CallError::Failed(error.to_string())),
-            Err(PeerCallError::Refused { reason, .. }) => Err(CallError::Failed(reason)),
-            Err(PeerCallError::NotConnected { reason, .. } | PeerCallError::NoAnswer { reason, .. }) => {
-                Err(CallError::Silent(reason))
-            }
-        }
-    }
-
-    pub(crate) async fn serve_recovery(
-        self: &Arc<Self>,
-        _from: u16,
-        body: &[u8],
-    ) -> Result<Vec<Bytes>, String> {
-        let request = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.run_to_end(request).await?).into()])
+        let response = self.router.ask_node(node, wait, &request).await;
+        response.map_err(|error| match error {
+            AskError::Call(PeerCallError::Refused { reason, .. }) => CallError::Failed(reason),
+            AskError::Call(
+                PeerCallError::NotConnected { reason, .. } | PeerCallError::NoAnswer { reason, .. },
+            ) => CallError::Silent(reason),
+            other => CallError::Failed(other.to_string()),
+        })
     }
 
     /// A step that was cancelled would leave its replica closed.
@@ -203,4 +190,13 @@ fn forced_entry(command: Command) -> Bytes {
         blob: Bytes::new(),
     };
     codec::encode_entry(Origin::default(), &entry)
+}
+
+impl AtNode for Request {
+    type Host = Arc<Cluster>;
+    type Answer = Response;
+
+    async fn run(self, cluster: &Arc<Cluster>, _: u16) -> Result<Response, String> {
+        cluster.run_to_end(self).await
+    }
 }

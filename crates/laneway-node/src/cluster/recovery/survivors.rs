@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::slots::SlotTable;
 use laneway_raft::{PeerCallError, node_number};
@@ -15,8 +14,8 @@ use super::inventory::{Inventory, Replica};
 use super::steps::{CallError, Request, Response};
 use super::{ROUND_PAUSE, conflict, interrupted, wrong_token};
 use crate::api::RequestError;
-use crate::cluster::{Cluster, Pong};
-use crate::routing::Verb;
+use crate::cluster::{Cluster, Ping};
+use crate::routing::AskError;
 use crate::routing::join::join_all;
 use crate::routing::layout::KnownLayout;
 use crate::routing::liveness::SILENT_AFTER;
@@ -175,15 +174,14 @@ impl Cluster {
     }
 
     async fn responds(&self, node: u16) -> bool {
-        let Some(peers) = &self.router.peers else {
-            return false;
-        };
-        let ping = vec![Bytes::from_static(&[Pong::NUMBER])];
-        node == self.router.local.identity().node
-            || matches!(
-                peers.call_small(node, SILENT_AFTER, ping).await,
-                Ok(_) | Err(PeerCallError::Refused { .. })
-            )
+        if node == self.router.local.identity().node {
+            return self.router.peers.is_some();
+        }
+        let response = self.router.ask_node(node, SILENT_AFTER, &Ping::PLAIN).await;
+        matches!(
+            response,
+            Ok(_) | Err(AskError::Call(PeerCallError::Refused { .. }))
+        )
     }
 
     async fn take_inventories(self: &Arc<Self>, nodes: Vec<u16>) -> (Survivors, Vec<(u16, CallError)>) {

@@ -6,17 +6,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::internal::controls::Due;
-use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
-use laneway_storage::codec;
 use parking_lot::Mutex;
 
 use crate::cluster::clock_guard::PEER_TOLERANCE_US;
 use crate::messages::Messages;
-use crate::routing::Verb;
-use crate::routing::join::join_all;
+use crate::routing::{AtNode, unit_body};
 
 /// A time further off stays as it is, because confirming the jump ends every delay at once.
 const NEAR_US: u64 = 900_000_000;
@@ -38,6 +34,7 @@ impl SharedJump {
 /// Asks a node for its system clock, if it ignores that. Needs feature level 6.
 #[derive(Debug)]
 pub(crate) struct ReadHeldClock;
+unit_body!(ReadHeldClock);
 
 /// A due time that is near the ignored system clock.
 struct Near {
@@ -82,20 +79,22 @@ impl Messages {
         let Some(peers) = &self.router.peers else {
             return true;
         };
-        let mut calls = Vec::new();
-        if self.router.feature_level() >= FeatureLevel::RELEASE_0_6 {
-            for peer in self.router.responding_peers() {
-                let body = vec![Bytes::from_static(&[ReadHeldClock::NUMBER])];
-                calls.push(peers.call(peer, PEER_TIMEOUT, body));
-            }
-        }
-        let responses = join_all(calls).await.into_iter().flatten();
-        let clocks = responses.filter_map(|bytes| codec::decode::<Option<u64>>(&bytes).ok()?);
+        let responding = self.router.responding_peers();
+        let responses = self
+            .router
+            .ask_nodes(responding, PEER_TIMEOUT, &ReadHeldClock)
+            .await;
+        let clocks = responses.received().flatten();
         let agreeing = clocks.filter(|us| us.abs_diff(system_us) <= PEER_TOLERANCE_US);
         agreeing.count() >= peers.nodes().count().div_ceil(2)
     }
+}
 
-    pub(crate) async fn send_held_clock(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
-        Ok(vec![codec::encode(&self.replicas.clock.unconfirmed_us()).into()])
+impl AtNode for ReadHeldClock {
+    type Host = Messages;
+    type Answer = Option<u64>;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<Option<u64>, String> {
+        Ok(messages.replicas.clock.unconfirmed_us())
     }
 }

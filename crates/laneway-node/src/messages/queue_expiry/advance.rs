@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::QueueId;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{DELETIONS_PER_ROUND_MAX, Moment, Usage, expires_after};
 use crate::access::Access;
 use crate::messages::{Error, Messages};
+use crate::routing::AtNode;
 
 /// Asks a node of `laneway dev` for its [`IdleTimes`] at this offset of the clock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -22,7 +21,7 @@ pub(crate) struct ListIdleTimes {
 
 /// How long ago a node started and served each queue, with the skipped time.
 #[derive(Debug, Serialize, Deserialize)]
-struct IdleTimes {
+pub(crate) struct IdleTimes {
     uptime: Duration,
     queues: BTreeMap<QueueId, Duration>,
 }
@@ -75,9 +74,13 @@ impl Messages {
         }
         Ok(())
     }
+}
 
-    pub(crate) async fn send_idle_times(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![codec::encode(&self.usage.idle_times(request)).into()])
+impl AtNode for ListIdleTimes {
+    type Host = Messages;
+    type Answer = IdleTimes;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<IdleTimes, String> {
+        Ok(messages.usage.idle_times(self))
     }
 }

@@ -4,22 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
-use laneway_storage::codec;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::store::{Cell, Coverage, Gap, Key, Process, Store};
 use crate::messages::Messages;
 use crate::routing::join::join_all;
-use crate::routing::{Router, Verb};
+use crate::routing::{AtNode, Router};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -217,7 +214,7 @@ impl Messages {
         let recently = WallTime(self.now().0.saturating_sub(CATCH_UP_SECONDS * 1_000_000));
         let is_new = recently < self.rollups.store.lock().process.started;
         let request = ReadCells(queues.to_vec(), if is_new { WallTime(0) } else { recently });
-        let (responses, missing) = self.ask_each_peer::<Vec<(Key, Cell)>>(request.to_call()).await;
+        let (responses, missing) = self.ask_each_peer(&request).await;
         let mut store = self.rollups.store.lock();
         for (key, cell) in responses.into_iter().flatten() {
             store.insert(key, cell);
@@ -226,51 +223,45 @@ impl Messages {
     }
 
     /// The responses, and the peers that gave none.
-    pub(crate) async fn ask_each_peer<T: DeserializeOwned>(&self, call: Vec<Bytes>) -> (Vec<T>, Vec<u16>) {
-        let (responding, mut calls) = (self.router.responding_peers(), Vec::new());
-        for peer in &responding {
-            calls.push(self.call_peer(*peer, call.clone()));
-        }
-        let responses = join_all(calls).await;
-        let mut missing = Vec::from_iter(self.router.peers.iter().flat_map(|peers| peers.nodes()));
-        let mut decoded = Vec::new();
-        for (response, peer) in responses.into_iter().zip(responding) {
-            if let Some(response) = response.and_then(|bytes| codec::decode(&bytes).ok()) {
-                missing.retain(|node| *node != peer);
-                decoded.push(response);
-            }
-        }
-        (decoded, missing)
-    }
-
-    pub(crate) async fn receive_cells(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let page = codec::decode(body).map_err(|error| error.to_string())?;
-        Ok(vec![
-            codec::encode(&self.rollups.receive(page, self.now())).into(),
-        ])
-    }
-
-    pub(crate) async fn send_cells(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let ReadCells(queues, since) = codec::decode(body).map_err(|error| error.to_string())?;
-        self.flush_counts();
-        let store = self.rollups.store.lock();
-        let cells = queues.iter().flat_map(|queue| store.of(*queue));
-        let cells = Vec::from_iter(cells.filter(|(_, cell)| cell.changed >= since));
-        Ok(vec![codec::encode(&cells).into()])
+    pub(crate) async fn ask_each_peer<R: AtNode>(&self, request: &R) -> (Vec<R::Answer>, Vec<u16>) {
+        let responses = self
+            .router
+            .ask_nodes(self.router.responding_peers(), PEER_TIMEOUT, request)
+            .await;
+        let missing = responses.missing(self.router.all_peers());
+        (responses.received().collect(), missing)
     }
 
     async fn share_with(&self, peer: u16, is_stopping: bool) -> Option<()> {
         loop {
             let page = self.rollups.next_page(peer, is_stopping)?;
-            let process = codec::decode(&self.call_peer(peer, page.to_call()).await?).ok()?;
+            let process = self.router.ask_node(peer, PEER_TIMEOUT, &page).await.ok()?;
             if self.rollups.delivered(&page, process, self.now()) {
                 return Some(());
             }
         }
     }
+}
 
-    async fn call_peer(&self, peer: u16, call: Vec<Bytes>) -> Option<Bytes> {
-        let peers = self.router.peers.as_ref()?;
-        peers.call(peer, PEER_TIMEOUT, call).await.ok()
+impl AtNode for ShareCells {
+    type Host = Messages;
+    type Answer = Process;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<Process, String> {
+        Ok(messages.rollups.receive(self, messages.now()))
+    }
+}
+
+impl AtNode for ReadCells {
+    type Host = Messages;
+    type Answer = Vec<(Key, Cell)>;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<Self::Answer, String> {
+        let Self(queues, since) = self;
+        messages.flush_counts();
+        let store = messages.rollups.store.lock();
+        let cells = queues.iter().flat_map(|queue| store.of(*queue));
+        let changed = cells.filter(|(_, cell)| cell.changed >= since);
+        Ok(changed.map(|(key, cell)| (*key, cell.clone())).collect())
     }
 }

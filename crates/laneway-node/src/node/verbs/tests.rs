@@ -1,4 +1,6 @@
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use laneway_core::ids::{LaneId, LeaseId, MessageId, Offset, PartitionId, QueueId};
 use laneway_core::journal::Position;
@@ -10,8 +12,10 @@ use laneway_storage::codec::push_frame;
 use super::*;
 use crate::NodeOptions;
 use crate::api::{ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
+use crate::internal::test_util::TestCluster;
 use crate::lanes::pop::{Claim, Delivered};
 use crate::routing::wire::*;
+use crate::routing::{AskError, AtNode, Body};
 
 fn push() -> PushAsk {
     let mut block = bytes::BytesMut::new();
@@ -182,8 +186,67 @@ async fn received_call_above_the_level_panics() {
     let node = start_at_level_2(&dir).await;
     for verb in [
         encryption::ListMasterKeys::NUMBER,
-        cluster::load::NodeLoad::NUMBER,
+        cluster::load::ReadLoad::NUMBER,
     ] {
         dispatch(&node.inner, 2, vec![verb].into()).await.unwrap();
     }
+}
+
+/// Decodes the body of a call and its response, and encodes both again.
+pub(super) type Recode = fn([Bytes; 2]) -> Result<[Bytes; 2], String>;
+
+pub(super) fn recode<R: AtNode>([request, response]: [Bytes; 2]) -> Result<[Bytes; 2], String> {
+    Ok([
+        R::from_bytes(request)?.to_bytes(),
+        R::Answer::from_bytes(response)?.to_bytes(),
+    ])
+}
+
+fn from_hex(text: &str) -> Bytes {
+    let byte = |at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).unwrap();
+    (0..text.len() / 2).map(byte).collect()
+}
+
+#[test]
+fn every_call_to_a_node_keeps_its_golden_bytes() {
+    let lines = include_str!("at_node.golden")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    let mut verbs = BTreeSet::new();
+    for line in lines {
+        let (call, response) = line.split_once(' ').unwrap();
+        let (call, response) = (from_hex(call), from_hex(response));
+        let (verb, recode) = AT_NODE.iter().find(|(verb, _)| *verb == call[0]).expect(line);
+        let recorded = [call.slice(1..), response];
+        assert_eq!(recode(recorded.clone()), Ok(recorded), "{line}");
+        verbs.insert(*verb);
+    }
+    assert_eq!(
+        verbs,
+        AT_NODE.iter().map(|(verb, _)| *verb).collect(),
+        "a verb has no golden line"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_to_a_node_is_not_made_below_its_level() {
+    let mut cluster = TestCluster::new(2, |options| options.partitions = 1);
+    for at in 0..2 {
+        let mut settings = crate::NodeSettings::default();
+        settings.feature_level_max = FeatureLevel::RELEASE_0_5;
+        let node = cluster.try_start_with(at, cluster.options(at), settings).await;
+        cluster.nodes[at] = Some(node.unwrap());
+    }
+    cluster.ready().await;
+    let router = &cluster.node(0).inner.router;
+    assert_eq!(router.learn_level().await, Ok(FeatureLevel::RELEASE_0_5));
+    let within = Duration::from_secs(1);
+    let refused = router.ask_node(2, within, &cluster::load::ReadLoad).await;
+    assert_eq!(refused.unwrap_err(), AskError::Level(FeatureLevel::RELEASE_0_6));
+
+    let usage = router
+        .ask_nodes(vec![2, 3], within, &crate::inspect::nodes::ReadUsage)
+        .await;
+    assert_eq!(usage.missing(vec![2, 3, 4]), [3, 4]);
+    assert_eq!(Vec::from_iter(usage.received().map(|usage| usage.node)), [2]);
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, FencingToken};
 use laneway_core::messages::Operation;
@@ -15,7 +14,6 @@ use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;
-use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -26,7 +24,7 @@ use crate::messages::leader::Leader;
 use crate::messages::{Error, Messages, Queue};
 use crate::routing::fanout::batched;
 use crate::routing::join::join_all;
-use crate::routing::{AtLeader, Route, RouteTable, Verb};
+use crate::routing::{AtLeader, AtNode, Route, RouteTable};
 
 /// A partition that takes longer is left out of its node's response.
 const PARTITION_TIMEOUT: Duration = Duration::from_millis(200);
@@ -38,7 +36,7 @@ pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(400);
 const STAMPS_MAX: usize = 16;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Report {
+pub(crate) struct Report {
     status: Status,
     /// Oldest first. Empty if the partition's lanes take turns instead.
     stamps: Vec<WallTime>,
@@ -175,17 +173,10 @@ impl Messages {
         if node == router.local.identity().node {
             return Some(self.survey_here(request).await);
         }
-        let peers = router.peers.as_ref().filter(|_| router.liveness.answers(node))?;
-        let body = request.to_call();
-        codec::decode(&peers.call(node, NODE_TIMEOUT, body).await.ok()?).ok()
-    }
-
-    pub(crate) async fn serve_survey(&self, from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let request: SurveyNode = codec::decode(body).map_err(|error| error.to_string())?;
-        if let Some(priority) = request.notify_above {
-            self.dispatcher(request.queue).listeners.add(from, priority);
+        if !router.liveness.answers(node) {
+            return None;
         }
-        Ok(vec![codec::encode(&self.survey_here(&request).await).into()])
+        router.ask_node(node, NODE_TIMEOUT, request).await.ok()
     }
 
     async fn survey_here(&self, request: &SurveyNode) -> Vec<Option<Report>> {
@@ -297,5 +288,17 @@ impl Survey {
             }
         });
         report.await
+    }
+}
+
+impl AtNode for SurveyNode {
+    type Host = Messages;
+    type Answer = Vec<Option<Report>>;
+
+    async fn run(self, messages: &Messages, from: u16) -> Result<Self::Answer, String> {
+        if let Some(priority) = self.notify_above {
+            messages.dispatcher(self.queue).listeners.add(from, priority);
+        }
+        Ok(messages.survey_here(&self).await)
     }
 }

@@ -3,10 +3,9 @@
 //! It is only a hint. A dispatcher that misses it finds the message once its survey has expired.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use laneway_core::ids::QueueId;
-use laneway_storage::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -14,7 +13,7 @@ use tokio::time::Instant;
 use super::SURVEY_AGE_MAX;
 use super::survey::NODE_TIMEOUT;
 use crate::messages::Messages;
-use crate::routing::Verb;
+use crate::routing::{AtNode, Connection, Done};
 
 /// The peers that have surveyed this node for one queue: when, and the highest priority that each knows of.
 #[derive(Debug, Default)]
@@ -51,19 +50,23 @@ impl Messages {
         if let Some(ledger) = dispatcher.ledger().as_mut() {
             ledger.notice_sent(priority);
         }
-        let Some(peers) = &self.router.peers else { return };
         for peer in dispatcher.listeners.outranked_by(priority) {
-            let body = UrgentSent(queue, priority).to_call();
-            let peers = peers.clone();
-            tokio::spawn(async move { peers.call_small(peer, NODE_TIMEOUT, body).await });
+            let (router, request) = (Arc::clone(&self.router), UrgentSent(queue, priority));
+            tokio::spawn(async move { router.ask_node(peer, NODE_TIMEOUT, &request).await });
         }
     }
+}
 
-    pub(crate) async fn serve_urgent_sent(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let UrgentSent(queue, priority) = codec::decode(body).map_err(|error| error.to_string())?;
-        if let Some(ledger) = self.dispatcher(queue).ledger().as_mut() {
+impl AtNode for UrgentSent {
+    const CONNECTION: Connection = Connection::Control;
+    type Host = Messages;
+    type Answer = Done;
+
+    async fn run(self, messages: &Messages, _: u16) -> Result<Done, String> {
+        let Self(queue, priority) = self;
+        if let Some(ledger) = messages.dispatcher(queue).ledger().as_mut() {
             ledger.notice_sent(priority);
         }
-        Ok(Vec::new())
+        Ok(Done)
     }
 }
