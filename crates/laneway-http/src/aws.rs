@@ -61,6 +61,12 @@ pub(crate) async fn respond(
     )
 }
 
+/// A node with an empty catalog would deny that queues and topics exist.
+async fn require_catalog(gateway: &Gateway) -> Result<()> {
+    let result = gateway.node.require_catalog().await;
+    Ok(result.map_err(laneway_node::messages::Error::from)?)
+}
+
 /// What is known of a request so far. It decides the form of an error.
 struct Exchange<'a> {
     gateway: &'a Gateway,
@@ -127,8 +133,7 @@ impl Exchange<'_> {
         if parts.extensions.get::<OverMemory>().is_some() && !frees_memory(action) {
             return Err(OverMemory::refusal().into());
         }
-        let has_catalog = gateway.node.require_catalog().await;
-        has_catalog.map_err(laneway_node::messages::Error::from)?;
+        require_catalog(gateway).await?;
         let _paced = pace(gateway, &caller, action, &params).await?;
         let call = Call {
             gateway: gateway.for_caller(caller.clone()),
