@@ -31,7 +31,7 @@ const MOVED_INDEX_BYTES: u64 = 48;
 
 pub(super) const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
 
-/// A page that has only holes is in no index. A waiting job holds this room, so its cancellation adds nothing.
+/// A page that has only holes is in no index. A waiting job holds this room, so a cancel adds nothing.
 const HOLES_BYTES: u64 = 64;
 
 /// A row of controls and its three index entries.

@@ -1,8 +1,8 @@
 //! A page of delivery records in memory.
 //!
 //! A *hole* is a message that was deleted while it was unread, behind another unread one. Its row has a blank
-//! `Done` record until the lane's `next` passes it, which in a paused lane may be never. That record outweighs
-//! the message, so memory keeps one bit in its place. Rows and edits still see the record.
+//! `Done` record until the lane's `next` passes it, which in a paused lane may be never. That record
+//! outweighs the message, so memory keeps one bit in its place. Rows and edits still see the record.
 
 use std::ops::Deref;
 
