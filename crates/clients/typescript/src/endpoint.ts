@@ -44,6 +44,8 @@ export class Endpoint {
   connectFailure: string | undefined;
   /** Unknown until a broker has responded. */
   isCluster: boolean | undefined;
+  /** Counts the requests in flight that the failover does not see. */
+  backgroundRequests = 0;
   readonly #ca: CaFile | undefined;
   readonly #connectTimeoutMs: number;
   #pools: Pools;
@@ -129,7 +131,7 @@ export class Endpoint {
 
   /** Call it while no request is in flight. undici also connects for aborted ones, which keeps the process alive. */
   dropUnusedConnects(): void {
-    if (this.#nextProbeAt < Infinity) this.#dropConnects();
+    if (this.#nextProbeAt < Infinity && this.backgroundRequests === 0) this.#dropConnects();
   }
 
   async close(): Promise<void> {

@@ -5,14 +5,24 @@ import { remember } from './remember.js';
 import type { Transport } from './transport.js';
 
 const NAMED_JOBS_LEVEL = 5;
+const OWN_LIMITS_LEVEL = 9;
 
-const checks = new WeakMap<Transport, () => Promise<boolean>>();
+const checks = new WeakMap<Transport, Map<number, () => Promise<boolean>>>();
 
 /** Whether the broker takes a job's own attempts and backoff, and keeps records of scheduled jobs. It makes one attempt. */
 export function hasNamedJobs(transport: Transport): Promise<boolean> {
-  const check =
-    checks.get(transport) ?? remember(async () => ((await publicLevel(transport)) ?? 0) >= NAMED_JOBS_LEVEL, Boolean);
-  checks.set(transport, check);
+  return hasLevel(transport, NAMED_JOBS_LEVEL);
+}
+
+/** Whether a job's own limit ends it also in a queue without a dead-letter queue. It makes one attempt. */
+export function hasOwnLimits(transport: Transport): Promise<boolean> {
+  return hasLevel(transport, OWN_LIMITS_LEVEL);
+}
+
+function hasLevel(transport: Transport, level: number): Promise<boolean> {
+  const known = checks.get(transport) ?? new Map<number, () => Promise<boolean>>();
+  const check = known.get(level) ?? remember(async () => ((await publicLevel(transport)) ?? 0) >= level, Boolean);
+  checks.set(transport, known.set(level, check));
   return check();
 }
 

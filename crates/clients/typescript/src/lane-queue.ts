@@ -92,8 +92,8 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
    *
    * - Strings, finite numbers, booleans, `null`, arrays and plain objects arrive unchanged, except that `-0`
    * becomes `0` and a property that is `undefined` is left out.
-   * - `NaN`, an infinity, a `Promise`, a `Map` or a `Set` throws `InvalidRequestError`. As a result or
-   * progress, it makes the job a dead letter.
+   * - `NaN`, an infinity, a `Promise`, a `Map` or a `Set` throws `InvalidRequestError`. As a result, it
+   * makes the job a dead letter. As progress, it is dropped with a warning.
    * - A `Date`, a `Buffer`, another instance of a class, a function, a symbol, or `undefined` in an array arrives as
    * `JSON.stringify` writes it. The client warns once for each type, unless a job's schema reads the value.
    *

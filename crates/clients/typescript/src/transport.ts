@@ -31,7 +31,7 @@ const CONNECT_FAILURE = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIME
 /** A client works without these, so a proxy may hide them. */
 const OPTIONAL_ROUTES = new Set<keyof Routes>(['GET /health', 'GET /v1/routing', 'GET /api/v1/cluster/features']);
 /** An idle worker repeats these for ever, so HTTP instrumentation makes no spans of them. */
-const UNTRACED_ROUTE = /\/(receive|pop|routing)\b/;
+const UNTRACED_ROUTE = /\/(receive|pop|routing|watch)\b/;
 const NO_BROKER_REMEDY = 'start a broker with `laneway dev`, or set LANEWAY_URL to the address of one';
 const TLS_FAILURE = /CERT|^UNABLE_TO_|^ERR_SSL_WRONG_VERSION/;
 
@@ -71,6 +71,11 @@ export interface Request<R extends keyof Routes> {
   isUnlimited?: boolean;
   /** Once sent, it waits for its timeout even if its node is left, because it is not safe to repeat. */
   isPinned?: boolean;
+  /**
+   * Neither its wait nor its outcome says anything about its node's health.
+   * @internal
+   */
+  isBackground?: boolean;
   /**
    * Reads the response instead of the client's own.
    * @internal
@@ -200,7 +205,7 @@ export class Transport {
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
       let response = await this.#fetch(node, route, request, limitMs);
-      let isFinal = OPTIONAL_ROUTES.has(route);
+      let isFinal = OPTIONAL_ROUTES.has(route) || request.isBackground === true;
       if (!isFinal && is404Page(response) && (await this.#proxyReplaces404(node, request.signal))) {
         // The first page may have come from a reload that has just ended.
         response = await this.#fetch(node, route, request, limitMs);
@@ -208,7 +213,7 @@ export class Transport {
       }
       const { status, text, isText } = response;
       const endpoint = this.#nodes[node] as Endpoint;
-      if (!testMode.redirect && endpoint.observe(response, isFinal))
+      if (!testMode.redirect && !request.isBackground && endpoint.observe(response, isFinal))
         throw new UnavailableError(`the response of ${endpoint.origin} with status ${status} is not a broker's`, {
           code: 'misrouted',
           status,
@@ -219,7 +224,8 @@ export class Transport {
       return { body: body as Routes[R]['response'], text };
     } catch (error) {
       // An overload or an internal error may be this node's alone.
-      if (error instanceof UnavailableError && error.status !== undefined) this.#failover.skip(node);
+      if (error instanceof UnavailableError && error.status !== undefined && !request.isBackground)
+        this.#failover.skip(node);
       const queue = route.includes('/queues/')
         ? [request.parameter].flat()[route.includes('{group}') ? 1 : 0]
         : (request.query as { queue?: string } | undefined)?.queue;
@@ -347,7 +353,7 @@ export class Transport {
     const start = (): Exchange => new Exchange(pool, options);
     const exchange = UNTRACED_ROUTE.test(route) ? untraced(start) : start();
     // A test that is redirected must not probe the real nodes.
-    const failover = testMode.redirect ? undefined : this.#failover;
+    const failover = testMode.redirect || request.isBackground ? undefined : this.#failover;
     const inFlight = {
       exchange,
       startedAt: performance.now(),
@@ -357,7 +363,9 @@ export class Transport {
     };
     failover?.watch(index, inFlight);
     const timer = setTimeout(exchange.timeOut, limitMs);
-    request.signal?.addEventListener('abort', exchange.abort);
+    const abort = request.isBackground ? exchange.abandon : exchange.abort;
+    request.signal?.addEventListener('abort', abort);
+    if (request.isBackground) node.backgroundRequests++;
     try {
       const response = await exchange.response;
       failover?.note(index, healthOf(response));
@@ -366,6 +374,7 @@ export class Transport {
       this.#hasWarned = false;
       return response;
     } catch (cause) {
+      if (request.isBackground) throw new UnavailableError(textOf(cause), { code: 'connection', cause });
       const system = (cause as NodeJS.ErrnoException).code ?? '';
       const [code, what] = classify(cause as SystemError, exchange);
       if (code === 'certificate') {
@@ -385,7 +394,8 @@ export class Transport {
     } finally {
       failover?.unwatch(index, inFlight);
       clearTimeout(timer);
-      request.signal?.removeEventListener('abort', exchange.abort);
+      request.signal?.removeEventListener('abort', abort);
+      if (request.isBackground) node.backgroundRequests--;
     }
   }
 }

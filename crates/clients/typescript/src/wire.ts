@@ -781,6 +781,7 @@ export interface components {
     JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
     JobLog: {
       dropped: number;
+      incomplete?: boolean;
       lines: components['schemas']['JobLogLine'][];
     };
     JobLogLine: {
@@ -1271,9 +1272,12 @@ export interface components {
       error?: string | null;
       errorClass?: string | null;
       log?: components['schemas']['DeliveryLog'] | null;
+      reason?: components['schemas']['NackReason'] | null;
       receipt: string;
       stack?: string | null;
     };
+    /** @enum {string} */
+    NackReason: 'error' | 'unknownJob';
     NackRequest: {
       receipts: components['schemas']['Nack'][];
     };
@@ -1727,6 +1731,7 @@ export interface components {
       encryptionEnabled?: boolean | null;
       expiresAfter?: number | null;
       fairGroups?: boolean | null;
+      forJobs?: boolean | null;
       limits?: components['schemas']['QueueLimits'] | null;
       maxMessageBytes?: number | null;
       name?: string | null;
@@ -1873,6 +1878,7 @@ export interface components {
       expiries?: number | null;
       hasBackoff?: boolean;
       id: string;
+      keepsRetrying?: boolean;
       maxAttempts?: number | null;
       progress?: unknown;
       signal?: unknown;
@@ -1966,6 +1972,7 @@ export interface components {
     };
     Release: {
       delay?: number | null;
+      interrupted?: boolean;
       log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
     };
@@ -2130,6 +2137,31 @@ export interface components {
     SegmentPlace: {
       frameIdx: number;
       seq: number;
+    };
+    SendJobRequest: {
+      arguments?: unknown;
+      attributes?: {
+        [key: string]: string;
+      };
+      backoff?: components['schemas']['RetryPolicy'] | null;
+      dedupId?: string | null;
+      delay?: number | null;
+      deliverAt?: string | null;
+      groupId?: string | null;
+      jobId?: string | null;
+      keep?: number | null;
+      maxAttempts?: number | null;
+      name: string;
+      onDuplicate?: components['schemas']['OnDuplicate'] | null;
+      priority?: number | null;
+      ttl?: number | null;
+      uniqueKey?: string | null;
+      waitTime?: number | null;
+    };
+    SendJobResponse: {
+      duplicate: boolean;
+      id: string;
+      job?: components['schemas']['Job'] | null;
     };
     SendMessage: {
       attributes?: {
@@ -2868,6 +2900,13 @@ export interface components {
     WakeRequest: {
       signal?: unknown;
     };
+    WatchRequest: {
+      receipts: string[];
+      waitTime?: number | null;
+    };
+    WatchResponse: {
+      ended: string[];
+    };
     /** @enum {string} */
     When: 'succeeded' | 'failed' | 'ended';
     WorkerFigures: {
@@ -2878,11 +2917,13 @@ export interface components {
     };
     WorkerHints: {
       acksTakeResults?: boolean;
+      canWatch?: boolean;
       keepsLogs?: boolean;
       mayPrefetch: boolean;
       mayPrefetchJobs?: boolean;
       needsBackoff: boolean;
       onePerGroup?: boolean;
+      takesReasons?: boolean;
       unorderedGroups?: boolean;
     };
     WorkerMetrics: {
@@ -4423,6 +4464,14 @@ export interface components {
         };
         response: components['schemas']['JobNames'];
       };
+      /** Send a named job, and optionally wait for its end; creates a missing queue if the key may; 200 for a duplicate */
+      'POST /v1/queues/{id}/jobs': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['SendJobRequest'];
+        response: components['schemas']['SendJobResponse'];
+      };
       /** List messages without receiving them */
       'GET /v1/queues/{id}/messages': {
         path: {
@@ -4625,6 +4674,14 @@ export interface components {
         };
         body: components['schemas']['VisibilityRequest'];
         response: components['schemas']['SettleResponse'];
+      };
+      /** Wait until one of these running jobs is cancelled */
+      'POST /v1/queues/{id}/watch': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['WatchRequest'];
+        response: components['schemas']['WatchResponse'];
       };
       /** List the limits and usage of projects */
       'GET /v1/quotas': {
@@ -5037,6 +5094,7 @@ export type MessageState = components['schemas']['MessageState'];
 export type MetricsReport = components['schemas']['MetricsReport'];
 export type Missed = components['schemas']['Missed'];
 export type Nack = components['schemas']['Nack'];
+export type NackReason = components['schemas']['NackReason'];
 export type NackRequest = components['schemas']['NackRequest'];
 export type NamespaceList = components['schemas']['NamespaceList'];
 export type NamespaceRow = components['schemas']['NamespaceRow'];
@@ -5152,6 +5210,8 @@ export type SeekRequest = components['schemas']['SeekRequest'];
 export type SeekResponse = components['schemas']['SeekResponse'];
 export type SegmentCounts = components['schemas']['SegmentCounts'];
 export type SegmentPlace = components['schemas']['SegmentPlace'];
+export type SendJobRequest = components['schemas']['SendJobRequest'];
+export type SendJobResponse = components['schemas']['SendJobResponse'];
 export type SendMessage = components['schemas']['SendMessage'];
 export type SendRequest = components['schemas']['SendRequest'];
 export type SendResponse = components['schemas']['SendResponse'];
@@ -5245,6 +5305,8 @@ export type VisibilityChange = components['schemas']['VisibilityChange'];
 export type VisibilityRequest = components['schemas']['VisibilityRequest'];
 export type WaitingFor = components['schemas']['WaitingFor'];
 export type WakeRequest = components['schemas']['WakeRequest'];
+export type WatchRequest = components['schemas']['WatchRequest'];
+export type WatchResponse = components['schemas']['WatchResponse'];
 export type When = components['schemas']['When'];
 export type WorkerFigures = components['schemas']['WorkerFigures'];
 export type WorkerHints = components['schemas']['WorkerHints'];

@@ -24,6 +24,7 @@ import { type Batch, type Ending, type Received, type Source, toBatches } from '
 import { Stalls, catchUp } from './worker/stalls.js';
 import { DEFER_MS, type SuspectGate } from './worker/suspects.js';
 import { TUNING } from './worker/tuning.js';
+import { Watches } from './worker/watches.js';
 
 /** The worker receives no more while this many batches wait for an ack or a `RetryAfter`. */
 const UNSETTLED_MAX = 10_000;
@@ -92,6 +93,7 @@ export class QueueWorker<R> implements Worker {
   readonly #prefetch: Prefetch;
   readonly #settler: Settler<R>;
   readonly #leases: Leases<R>;
+  readonly #watches: Watches<R>;
   readonly #outcomes: Outcomes<R>;
   readonly #stalls: Stalls;
   /** The user's setting, which stalls can lower. */
@@ -146,6 +148,9 @@ export class QueueWorker<R> implements Worker {
     const lost = (batch: Batch<R>): void => this.#cancel(batch, 'lease_lost', 'the lease has ended');
     const failed = (error: unknown): boolean => this.#noteError(error);
     this.#leases = new Leases(transport, source, { lost, failed });
+    this.#watches = new Watches(transport, source.queue, {
+      ended: (batches) => this.#leases.renewNow(batches.filter((batch) => this.#running.has(batch))),
+    });
     this.#settler = new Settler(source, {
       lost,
       failed,
@@ -174,6 +179,7 @@ export class QueueWorker<R> implements Worker {
     clearInterval(timer);
     clearTimeout(this.#stallTimer);
     this.#settler.close();
+    this.#watches.close();
     this.#stalls.close();
     for (const batch of this.#leases.batches()) this.#settings.gate?.leave(batch);
     this.#outcomes.giveUp();
@@ -293,6 +299,7 @@ export class QueueWorker<R> implements Worker {
       );
     }
     this.#leases.tick(now);
+    this.#watches.tick(now, this.#running);
     for (const batch of this.#leases.batches()) {
       if (batch.postponed && now >= batch.postponed.until) this.#giveBack(batch);
       else if (batch.postponed && gate?.delaysOthers(batch)) this.#giveBack(batch, batch.postponed.until - now);
@@ -319,7 +326,11 @@ export class QueueWorker<R> implements Worker {
       for (const batch of this.#running) {
         if (!batch.current?.defersAtStop || batch.current.hasTimedOut) continue;
         // The process may live on, so the job is ready no sooner than its lease would have ended.
-        this.#conclude(batch, { action: 'release', deferMs: this.#source.leaseMs });
+        this.#conclude(batch, {
+          action: 'release',
+          deferMs: this.#source.leaseMs,
+          interrupted: batch.current.hasStarted,
+        });
         this.#leave(batch);
         this.#flushUntil = now + ABANDON_FLUSH_MS;
       }
@@ -426,6 +437,7 @@ export class QueueWorker<R> implements Worker {
     if (isLate) this.#prefetch.reset();
     const batches = toBatches(deliveries, !hints?.unorderedGroups);
     this.#outcomes.needsBackoff = hints?.needsBackoff ?? false;
+    this.#watches.isEnabled = hints?.canWatch ?? false;
     const isOrdered = batches[0]?.lane !== undefined;
     this.#prefetch.noteReceived(deliveries.length, bytes, isOrdered, hints?.mayPrefetch ?? false, hints?.onePerGroup);
     this.#prefetch.noteReceiveTime(performance.now() - requestedAt);

@@ -5,7 +5,8 @@ import { test } from 'node:test';
 
 import { DeadLetter, Postpone, RetryAfter, Sleep } from 'laneway';
 
-import { fateOf, isLastFailure } from '../dist/worker/fate.js';
+import { asUnknownJob } from '../dist/worker/details.js';
+import { canDeadLetter, fateOf, isLastFailure } from '../dist/worker/fate.js';
 
 const { defaults, cases } = JSON.parse(readFileSync(new URL('../../fate-cases.json', import.meta.url), 'utf8'));
 const VERBS = { fail: 'nack', deadLetter: 'dead-letter', release: 'release', sleep: 'sleep' };
@@ -16,16 +17,22 @@ const THROWN = {
   postpone: new Postpone(5_000),
   sleep: new Sleep(5_000),
   timedOut: new Error('the handler timed out after 5000 ms'),
-  unknownJob: new Error('unknown job "other"'),
+  unknownJob: asUnknownJob(new Error('unknown job "other"')),
   cancelled: new Error('the signal has aborted'),
 };
 
 function attemptOf(given) {
   const isJob = given.kind === 'job';
-  const declared = { maxAttempts: given.declaredLimit ?? undefined, canDeadLetter: given.queueLimit !== 0 };
+  const keepsRetrying = given.keepsRetrying ?? undefined;
+  const declared = {
+    maxAttempts: given.declaredLimit ?? undefined,
+    canDeadLetter: canDeadLetter({ keepsRetrying }, given.queueLimit !== 0),
+  };
   return {
     number: given.attempt,
-    job: isJob ? { maxAttempts: given.sentLimit, unstarted: given.unstarted, hasBackoff: given.hasBackoff } : undefined,
+    job: isJob
+      ? { maxAttempts: given.sentLimit, unstarted: given.unstarted, hasBackoff: given.hasBackoff, keepsRetrying }
+      : undefined,
     declared: isJob && given.ended !== 'unknownJob' ? declared : undefined,
     backoffMs: given.workerBackoffMs ?? undefined,
     interrupted: { shutdown: 'shutdown', unrenewed: 'lease_lost', lost: 'lease_lost' }[given.interrupted],

@@ -4,7 +4,7 @@ import dns from 'node:dns';
 import { test } from 'node:test';
 import { promisify } from 'node:util';
 
-import { connect, createQueue, startProxy, url } from './support.mjs';
+import { connect, createQueue, startProxy, until, url } from './support.mjs';
 
 test("each send returns its own message's id behind a proxy that sends 103 first", async (t) => {
   const proxy = await startProxy(t);
@@ -48,4 +48,19 @@ test('a client that is dropped is collected, and its connection closes', async (
     });`;
   const flags = ['--expose-gc', '--eval', program, proxy.url];
   assert.equal((await promisify(execFile)(process.execPath, flags, { timeout: 60_000 })).stdout, 'true\n');
+});
+
+test("a busy worker's watch gets the time to open its connection", async (t) => {
+  const proxy = await startProxy(t);
+  proxy.server.prependListener('request', (_, response) => response.setHeader('connection', 'close'));
+  t.mock.method(dns, 'lookup', (_, __, found) => setTimeout(found, 150, null, [{ address: '127.0.0.1', family: 4 }]));
+  await connect(t).messageQueue('watched').declare('long').send();
+  const queue = connect(t, { urls: proxy.url.replace('127.0.0.1', 'localhost') }).messageQueue('watched');
+  const seen = (verb) => proxy.requests.some(({ path }) => path.endsWith(verb));
+  const ran = new Promise((resolve) =>
+    queue.job('long', () => until(() => seen('/watch') || seen('/visibility')).then(resolve)),
+  );
+  void queue.jobWorker({ concurrency: 1 }).run();
+  await ran;
+  assert.deepEqual([seen('/watch'), seen('/visibility')], [true, false]);
 });

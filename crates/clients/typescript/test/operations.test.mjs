@@ -12,7 +12,7 @@ import { fileURLToPath } from 'node:url';
 import { Client } from 'laneway';
 import { inline, testJob } from 'laneway/testing';
 
-import { NO_LEADER, connect, freePort, isDrained, range, startProxy, until, url } from './support.mjs';
+import { NO_LEADER, connect, freePort, isDrained, range, startProxy, timelineOf, until, url } from './support.mjs';
 
 const FILES = ['../dist/bin.js', 'modules/operations.mjs'].map((path) => fileURLToPath(new URL(path, import.meta.url)));
 const HAS_CONTEXT_FRAMES = parseInt(process.versions.node) >= 24;
@@ -50,6 +50,23 @@ function setUp(t) {
 }
 
 const hasStarted = (handle) => until(async () => (await handle.status()).progress);
+
+test('with --processes, large progress fails no job, and only the worker calls a job unknown', async (t) => {
+  const worker = setUp(t);
+  const [report, lookalike] = [await worker.send('report'), await worker.send('lookalike', {}, { maxAttempts: 1 })];
+  worker.start(['--processes', '1']);
+  await report.result();
+  await assert.rejects(lookalike.result(), { error: 'unknown job "x"' });
+  assert.equal((await timelineOf(lookalike)).length, 1);
+  await until(() => worker.printed('warn').length > 0);
+  assert.match(
+    worker
+      .printed('warn')
+      .map(({ text }) => text)
+      .join('\n'),
+    /^[^\n]*without its latest progress[^\n]*$/,
+  );
+});
 
 async function startProbed(t, flags, variables) {
   const port = await freePort();

@@ -120,7 +120,7 @@ test('a job backs off if its queue has no dead-letter queue', async (t) => {
   const queue = newQueue(connect(t));
   await queue.create();
   const handles = [
-    await queue.job('limited', () => Promise.reject(new Error('broken')), { maxAttempts: 1 }).send(),
+    await queue.job('failing', () => Promise.reject(new Error('broken'))).send(),
     await queue.job('hopeless', () => Promise.reject(new DeadLetter('broken'))).send(),
   ];
   work(queue, { retryDelayMs: 60_000 });
@@ -141,12 +141,10 @@ test('a value that the broker cannot take dead-letters only its own job', async 
     odd: ['\ud800', deep],
   };
   const give = queue.job('give', ({ name }) => values[name]);
-  const report = queue.job('report', (_, job) => job.progress('x'.repeat(4_096)));
   const [large, bigint, map, , odd] = await Promise.all(Object.keys(values).map((name) => give.send({ name })));
   const largest = await Promise.all(range(100).map(() => give.send({ name: 'largest' })));
   work(queue, { concurrency: 200 });
   await assert.rejects(large.result(), { error: /^payload_too_large: the result has 1048578 bytes/ });
-  await assert.rejects((await report.send()).result(), { error: /^payload_too_large: the progress/ });
   for (const handle of [bigint, map]) await assert.rejects(handle.result(), { error: /^the result is not JSON/ });
   assert.deepEqual(await odd.result(), values.odd);
   for (const handle of largest) assert.equal(await handle.result(), values.largest);

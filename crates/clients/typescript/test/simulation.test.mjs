@@ -47,6 +47,7 @@ function draw(seed) {
     options: { concurrency: pick([2, 8, 8]), prefetch: pick([undefined, undefined, 4]), ...(size && { size }) },
     events: some(Object.values(EVENTS)).map((event) => [Math.floor(random() * 30_000), event]),
     fault: () => random() < 0.15 && pick(faults),
+    canWatch: random() < 0.7,
   };
 }
 
@@ -75,6 +76,32 @@ for (const seed of LANEWAY_TEST_SEED ? [LANEWAY_TEST_SEED] : Array(Number(LANEWA
   test(`the rules hold with LANEWAY_TEST_SEED=${seed}`, () => simulate(draw(seed)));
   test(`the rules hold under a backlog with LANEWAY_TEST_SEED=${seed}`, () => simulate(drawBacklog(seed)));
 }
+
+const watches = ({ requests }) => requests.filter(({ verb }) => verb === 'watch');
+
+for (const cancelAt of [100, 700, 4_000, 10_550]) {
+  test(`a job that is cancelled after ${cancelAt} ms hears of it within a second`, async () => {
+    let heard;
+    const events = [
+      [cancelAt, ({ broker }) => broker.cancel(broker.jobs[0])],
+      [cancelAt + 1_000, ({ runs }) => (heard = runs.map(({ signal }) => signal.aborted))],
+    ];
+    await simulate({ jobs: many(2, { does: 'wait', ms: 15_000 }), events });
+    assert.deepEqual(heard, [true, false]);
+  });
+}
+
+test('quick jobs cause no watch, and long ones at most two in a second', async () => {
+  assert.deepEqual(watches(await simulate({ jobs: many(100, { does: 'wait', ms: 400 }) })), []);
+  const world = await simulate({ jobs: many(40).map((_, at) => ({ does: 'wait', ms: 900, readyAt: at * 130 })) });
+  assert(watches(world).length > 0 && watches(world).length <= world.clock.now / 500);
+});
+
+test('watches that are refused become rare', async () => {
+  const world = await simulate({ jobs: [{ does: 'wait', ms: 60_000 }], fault: ({ verb }) => verb === 'watch' && 400 });
+  assert.equal(watches(world).length, 9);
+  assert.deepEqual(world.log, []);
+});
 
 test('a seed repeats its run', async () => {
   const trace = async () => (await simulate(draw(1))).runs.map(({ lease, at }) => [lease.receipt, at]);

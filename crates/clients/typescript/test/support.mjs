@@ -56,6 +56,12 @@ export async function counts(queue) {
   };
 }
 
+/** How each run of a job has ended. */
+export async function timelineOf({ id }) {
+  const { timeline } = await (await fetch(`${url}/v1/jobs/${id}`)).json();
+  return timeline.map(({ outcome }) => outcome);
+}
+
 export async function isDrained(queue) {
   const { pending, inFlight } = await counts(queue);
   return pending + inFlight === 0;

@@ -2,7 +2,7 @@
 
 import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
 import type { Delivery } from '../message.js';
-import { type ErrorDetails, detailsOf, withDetails } from '../worker/details.js';
+import { type ErrorDetails, asUnknownJob, detailsOf, isUnknownJob, withDetails } from '../worker/details.js';
 
 export type Assignment = Pick<
   Delivery<string>,
@@ -19,7 +19,7 @@ export type Instruction = Assignment | 'confirmed' | 'cancel' | 'released';
 export const REPORTS_FD = 4;
 
 export interface Thrown {
-  readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Sleep' | 'Error';
+  readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Sleep' | 'UnknownJob' | 'Error';
   readonly text: string;
   readonly delayMs: number;
   readonly details: ErrorDetails;
@@ -41,6 +41,7 @@ export function encodeThrown(error: unknown): Thrown {
     return { ...fields, kind: 'RetryAfter', delayMs: error.delayMs, details: detailsOf(error.cause) };
   if (error instanceof Sleep) return { ...fields, kind: 'Sleep', delayMs: error.delayMs };
   if (error instanceof Postpone) return { ...fields, kind: 'Postpone', delayMs: error.delayMs };
+  if (isUnknownJob(error)) return { ...fields, kind: 'UnknownJob' };
   return { ...fields, kind: error instanceof DeadLetter ? 'DeadLetter' : 'Error' };
 }
 
@@ -49,5 +50,6 @@ export function decodeThrown({ kind, text, delayMs, details }: Thrown): Error {
   if (kind === 'Postpone') return new Postpone(delayMs);
   if (kind === 'RetryAfter')
     return new RetryAfter(delayMs, text, details.stack ? { cause: withDetails(new Error(text), details) } : undefined);
+  if (kind === 'UnknownJob') return asUnknownJob(withDetails(new Error(text), details));
   return withDetails(kind === 'DeadLetter' ? new DeadLetter(text) : new Error(text), details);
 }

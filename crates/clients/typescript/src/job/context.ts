@@ -41,9 +41,12 @@ export interface Job {
   readonly sleeps?: number;
   /** The value that it was woken with, or `undefined` without a wake. It stays until the job sleeps again. */
   readonly wakeValue?: unknown;
-  /** Aborts at a timeout or a lost lease, and at the next renewal or progress after a cancel. */
+  /** Aborts at a timeout or a lost lease, and after a cancel. */
   readonly signal: AbortSignal;
-  /** Sets a JSON value of up to 4 KiB. The latest one is sent at most once a second, and when the attempt ends. */
+  /**
+   * Sets a JSON value of up to 4 KiB. The latest one is sent at most once a second, and when the attempt ends.
+   * Any other value is dropped, with one warning for each attempt.
+   */
   progress(value: unknown): void;
   /** A handler's job always has it. To call it without `?.`, annotate the job as a `LoggingJob`. */
   log?(text: unknown): void;
@@ -83,6 +86,7 @@ export class RunningJob implements JobContext {
   readonly #delivery: Delivery<string>;
   readonly #save: (progress: string) => void;
   readonly #log: ((text: unknown) => void) | undefined;
+  #hasDroppedProgress = false;
 
   constructor(
     transport: Transport,
@@ -114,7 +118,10 @@ export class RunningJob implements JobContext {
   }
 
   progress(value: unknown): void {
-    const text = encodeValue(this.#transport.codec, 'progress', value);
+    const text = encodeProgress(this.#transport.codec, value, (why) => {
+      if (!this.#hasDroppedProgress) this.#transport.warn(`queue ${JSON.stringify(this.queue)}: job ${this.id} ${why}`);
+      this.#hasDroppedProgress = true;
+    });
     if (text === undefined) return;
     this.lastProgress = value;
     if (this.#delivery.job) this.#save(text);
@@ -174,6 +181,19 @@ export function* keyedCalls(calls: KeyedCalls): Generator<[string, JobCall]> {
   for (const pair of Symbol.iterator in calls ? calls : Object.entries(calls)) {
     if (!Array.isArray(pair)) throw invalid('each added job needs a key, as in { [key]: job.call(args) }');
     yield [String(pair[0]), checkCall(pair[1])];
+  }
+}
+
+/**
+ * Progress never fails a job, so a value that the broker cannot take is dropped.
+ * @internal
+ */
+export function encodeProgress(codec: Codec, value: unknown, warn: (text: string) => void): string | undefined {
+  try {
+    return encodeValue(codec, 'progress', value);
+  } catch (error) {
+    warn(`runs on without its latest progress: ${textOf(error)}`);
+    return undefined;
   }
 }
 

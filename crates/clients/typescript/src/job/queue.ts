@@ -2,7 +2,7 @@
 
 import { command } from '../command/registry.js';
 import { AuthError, LanewayError, invalid } from '../errors.js';
-import { hasNamedJobs } from '../features.js';
+import { hasNamedJobs, hasOwnLimits } from '../features.js';
 import type { Delivery } from '../message.js';
 import type { Context } from '../queue.js';
 import { remember } from '../remember.js';
@@ -67,13 +67,14 @@ export class JobQueue {
   }
 
   /**
-   * Whether a job is sent with its declared attempts and backoff. If not, its worker applies them. Without a dead-letter
-   * queue, a job keeps retrying, so no worker may take an attempt for its last. This sends one request.
+   * Whether a job is sent with its declared attempts and backoff. If not, its worker applies them. Below feature level 9,
+   * a job keeps retrying without a dead-letter queue, so no worker may take an attempt for its last.
    */
   async takesRetries(): Promise<boolean> {
     if (testMode.standIn) return true;
     try {
-      return (await hasNamedJobs(this.context.transport)) && (await this.#hasDeadLetterQueue());
+      const { transport } = this.context;
+      return (await hasNamedJobs(transport)) && ((await this.#hasDeadLetterQueue()) || (await hasOwnLimits(transport)));
     } catch (error) {
       // It will be created with one.
       if (isMissingQueue(error)) return true;

@@ -1,10 +1,10 @@
 /** Lets a test run a job without a broker. */
 
 import { exactCodec } from '../codec.js';
-import { checkOptions, invalid } from '../errors.js';
+import { checkOptions, invalid, printable } from '../errors.js';
 import { lineOf } from '../worker/job-log.js';
 import type { JobCall } from './call.js';
-import { type Job, type JobContext, encodeValue, keyedCalls } from './context.js';
+import { type Job, type JobContext, encodeProgress, keyedCalls } from './context.js';
 
 export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'log' | 'results' | 'add'>> {
   /** What `job.results` returns for each step. */
@@ -38,6 +38,11 @@ export function testJob(fields: TestJobFields & Pick<JobContext, 'group'> = {}):
   ]);
   const { results = {}, ...given } = fields;
   const logged: string[] = [];
+  let hasWarned = false;
+  const warn = (why: string): void => {
+    if (!hasWarned) console.warn(`laneway: a test job ${printable(why)}`);
+    hasWarned = true;
+  };
   const job: TestJob & JobContext = {
     id: undefined,
     attempt: 1,
@@ -53,7 +58,7 @@ export function testJob(fields: TestJobFields & Pick<JobContext, 'group'> = {}):
     log: (text) => void logged.push(lineOf(text)),
     progress(value) {
       // A test job has no client, so it takes what any client would.
-      if (encodeValue(exactCodec, 'progress', value) !== undefined) Object.assign(job, { lastProgress: value });
+      if (encodeProgress(exactCodec, value, warn) !== undefined) Object.assign(job, { lastProgress: value });
     },
     results: <R>(step: string) =>
       Object.hasOwn(results, step)

@@ -2,6 +2,7 @@
 
 import { command } from '../command/registry.js';
 import { DeadLetter, LanewayError, checkInteger, checkOptions, invalid } from '../errors.js';
+import { hasOwnLimits } from '../features.js';
 import type { MessageQueueInfo } from '../info.js';
 import type { Delivery, Message } from '../message.js';
 import { WORK_OPTIONS, type WorkOptions, createWorker } from '../queue.js';
@@ -9,6 +10,8 @@ import { remember } from '../remember.js';
 import { delayMsAfter } from '../retries.js';
 import type { AdjustableWorker } from '../worker.js';
 import { withTimeout } from '../worker/calls.js';
+import { asUnknownJob } from '../worker/details.js';
+import { canDeadLetter } from '../worker/fate.js';
 import { MessageSource } from '../worker/message-source.js';
 import { type Observer, workerBackoffMs } from '../worker/outcomes.js';
 import type { Receive, Received } from '../worker/source.js';
@@ -22,6 +25,8 @@ import { Starts } from './starts.js';
 /** The broker reads no more of the declared attempt limits. */
 const LIMITS_MAX = 32;
 const LIMITS_BYTES_MAX = 2_048;
+/** Nor of the declared names. */
+const NAMES_BYTES_MAX = 4_096;
 /** A job with fewer attempts is never prefetched. */
 const PREFETCH_ATTEMPTS_MIN = 5;
 
@@ -56,13 +61,14 @@ export function createJobWorker(
   const handle = async (message: Message): Promise<void> => {
     const delivery = message as Delivery<string>;
     const job = findJob(queue, delivery);
-    delivery.declared = { maxAttempts: job.retries.maxAttempts, canDeadLetter: queue.canDeadLetter };
+    const canEnd = canDeadLetter(delivery.job, queue.canDeadLetter);
+    delivery.declared = { maxAttempts: job.retries.maxAttempts, canDeadLetter: canEnd };
     try {
-      checkAttempts(queue, job, delivery);
+      if (canEnd) checkAttempts(job, delivery);
       // With a group, a unique key or a limit on messages in flight, the next job could start beside this one.
       const isIndependent = delivery.lane === undefined && !delivery.job?.unique && !queue.limitsInFlight;
       const startsOnce = (delivery.job?.maxAttempts ?? job.retries.maxAttempts) === 1;
-      delivery.outlastsOutage = startsOnce && queue.canDeadLetter && isIndependent;
+      delivery.outlastsOutage = startsOnce && canEnd && isIndependent;
       // Another expiry would make it a suspect. A release would free its place in a limit, or let it start twice.
       delivery.defersAtStop = Boolean(delivery.job?.expiries) && !startsOnce && !queue.limitsInFlight;
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
@@ -84,9 +90,9 @@ export function createJobWorker(
 }
 
 /** The broker does not know the limit of a job that was sent without it, and an attempt that kills its worker reports nothing. */
-function checkAttempts(queue: JobQueue, { retries }: Declared, { attempt, job }: Delivery<string>): void {
+function checkAttempts({ retries }: Declared, { attempt, job }: Delivery<string>): void {
   const { maxAttempts = Infinity } = retries;
-  if (queue.canDeadLetter && !job?.maxAttempts && attempt - (job?.unstarted ?? 0) > maxAttempts)
+  if (!job?.maxAttempts && attempt - (job?.unstarted ?? 0) > maxAttempts)
     throw new DeadLetter(`no attempts left: the job allows ${maxAttempts}`);
 }
 
@@ -94,7 +100,7 @@ function checkAttempts(queue: JobQueue, { retries }: Declared, { attempt, job }:
 export function findJob(queue: JobQueue, { attributes }: Message): Declared {
   const job = queue.jobs.get(attributes.job ?? '');
   if (job) return job;
-  throw new LanewayError(`unknown job ${JSON.stringify(attributes.job ?? '')}`, { code: 'unknown_job' });
+  throw asUnknownJob(new LanewayError(`unknown job ${JSON.stringify(attributes.job ?? '')}`, { code: 'unknown_job' }));
 }
 
 export function inThisProcess({ context }: JobQueue, options: WorkOptions = {}): Executor {
@@ -122,6 +128,16 @@ function attemptLimits({ jobs }: JobQueue): URLSearchParams {
   return header;
 }
 
+/** The broker keeps a job that other workers do not know while this one declares it. */
+function declaredNames({ jobs }: JobQueue): string {
+  let header = '';
+  for (const name of [...jobs.keys()].sort()) {
+    const longer = `${header}${header && '&'}${String(new URLSearchParams([[name, '']])).slice(0, -1)}`;
+    if (longer.length <= NAMES_BYTES_MAX) header = longer;
+  }
+  return header;
+}
+
 type SourceOptions = Record<'prunesSchedules' | 'watchesRetry', boolean>;
 
 /** Prepares the queue as part of the first receive, so that a worker waits for a broker that is down, and can stop meanwhile. */
@@ -138,6 +154,7 @@ class JobSource extends MessageSource {
     if (info) this.#queue.hasDefaultRetry = hasDefaultRetry(info);
   });
   #isPrepared = false;
+  #namedJobs = 0;
   #sentLimits = new Map<string, string>();
 
   constructor(queue: JobQueue, leaseSeconds: number, concurrency: number, options: SourceOptions) {
@@ -149,6 +166,9 @@ class JobSource extends MessageSource {
 
   override async receive(receive: Receive<string>): Promise<Received<string>> {
     if (!this.#isPrepared) await this.#prepare();
+    // A job can be declared after the worker's start. Renewals carry the identity too.
+    if (this.#namedJobs !== this.#queue.jobs.size) this.identity['x-laneway-job-names'] = declaredNames(this.#queue);
+    this.#namedJobs = this.#queue.jobs.size;
     const received = await super.receive(receive, this.#headers);
     if (this.#options.watchesRetry && this.#queue.hasDefaultRetry) void this.#refreshRetry();
     for (const delivery of received.deliveries) {
@@ -184,7 +204,7 @@ class JobSource extends MessageSource {
     this.#sentLimits = new Map(limits);
     await putSchedules(this.#queue);
     await reportStaleSchedules(this.#queue, this.#options.prunesSchedules);
-    const risk = info && deletionRisk(info);
+    const risk = info && deletionRisk(info, !info.redrive && (await hasOwnLimits(context.transport)));
     if (risk) context.warn(`the queue ${JSON.stringify(this.queue)} ${risk}`);
     this.#isPrepared = true;
   }

@@ -17,6 +17,17 @@ export interface ErrorDetails {
 
 const borrowed = new WeakMap<Error, ErrorDetails>();
 const originals = new WeakMap<Error, unknown>();
+const unknownJobs = new WeakSet<Error>();
+
+/** Marks the worker's own error for a job that it does not declare. A handler's error can have the same text. */
+export function asUnknownJob(error: Error): Error {
+  unknownJobs.add(error);
+  return error;
+}
+
+export function isUnknownJob(thrown: unknown): boolean {
+  return unknownJobs.has(thrown as Error);
+}
 
 /** Makes `error` stand for one that a child process has thrown. */
 export function withDetails(error: Error, details: ErrorDetails): Error {

@@ -1,8 +1,9 @@
 /** Decides what becomes of an attempt, without I/O or a clock. `crates/clients/fate-cases.json` has the cases. */
 
 import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
+import type { NackReason, ReceivedJob } from '../wire.js';
 import type { Failed } from './batcher.js';
-import { detailsOf, insteadOf } from './details.js';
+import { detailsOf, insteadOf, isUnknownJob } from './details.js';
 import type { Ending } from './source.js';
 
 export const ERROR_CHARS_MAX = 1_024;
@@ -21,7 +22,7 @@ export interface Attempt {
   /** From 1. */
   readonly number: number;
   /** Only if the broker keeps a record of the message. Its `maxAttempts` is the sender's. */
-  readonly job: { maxAttempts?: number | null; unstarted?: number | null; hasBackoff?: boolean } | undefined;
+  readonly job: Pick<ReceivedJob, 'maxAttempts' | 'unstarted' | 'hasBackoff' | 'keepsRetrying'> | undefined;
   readonly declared: Declaration | undefined;
   /** The delay that the worker would choose after a failure. */
   readonly backoffMs: number | undefined;
@@ -57,23 +58,35 @@ export function fateOf(attempt: Attempt, ended: Failed): Fate {
   if (interrupted && !(interrupted === 'shutdown' && attempt.hasTimedOut)) {
     const startsOnce = declared && (job?.maxAttempts ?? declared.maxAttempts) === 1;
     const wouldStartTwice = startsOnce && attempt.start === 'started' && !isLost;
-    if (!wouldStartTwice || thrown instanceof Postpone || thrown instanceof Sleep) return { ending: RELEASE };
+    if (thrown instanceof Postpone || thrown instanceof Sleep) return { ending: RELEASE };
+    if (!wouldStartTwice) return { ending: { action: 'release', interrupted: attempt.start === 'started' } };
     thrown = new DeadLetter(interrupted === 'shutdown' ? 'interrupted by shutdown' : 'the worker lost its lease');
   }
   if (thrown instanceof Postpone) return { ending: { action: 'release', delayMs: thrown.delayMs } };
   const error = thrown instanceof Sleep ? NO_SLEEP : textOf(thrown).slice(0, ERROR_CHARS_MAX);
   const failed = { thrown };
+  const reason = reasonOf(thrown, error);
   if (thrown instanceof RetryAfter)
-    return { ending: { action: 'fail', error, details: detailsOf(thrown.cause), delayMs: thrown.delayMs }, failed };
+    return {
+      ending: { action: 'fail', error, details: detailsOf(thrown.cause), delayMs: thrown.delayMs, reason },
+      failed,
+    };
   const details = detailsOf(thrown);
-  if (thrown instanceof DeadLetter) return { ending: { action: 'deadLetter', error, details }, failed };
+  if (thrown instanceof DeadLetter && !job?.keepsRetrying)
+    return { ending: { action: 'deadLetter', error, details }, failed };
   const delayMs = job?.hasBackoff ? undefined : attempt.backoffMs;
-  return { ending: { action: 'fail', error, details, delayMs }, failed, warns: true };
+  return { ending: { action: 'fail', error, details, delayMs, reason }, failed, warns: true };
+}
+
+/** Without a reason, the broker goes by the error's text. */
+function reasonOf(thrown: unknown, error: string): NackReason | undefined {
+  if (isUnknownJob(thrown)) return 'unknownJob';
+  return error.startsWith('unknown job "') ? 'error' : undefined;
 }
 
 /** Returns the error that settles a failed attempt of a declared job. */
 function applyDeclaration({ number, job, start }: Attempt, declared: Declaration, error: unknown): unknown {
-  if (error instanceof Postpone || error instanceof Sleep) return error;
+  if (error instanceof Postpone || error instanceof Sleep || isUnknownJob(error)) return error;
   // The handler has not run, so the job keeps its attempt.
   if (start === 'refused') return new Postpone(UNCONFIRMED_DELAY_MS);
   // The broker would deliver a dead letter again at once.
@@ -92,6 +105,11 @@ export function attemptLimitOf(declaredLimit: number | undefined, job: Attempt['
   return job?.maxAttempts ?? (declaredLimit && declaredLimit + (job?.unstarted ?? 0));
 }
 
+/** From feature level 9 the broker says so for each job, because one with its own limit needs no dead-letter queue. */
+export function canDeadLetter(job: Attempt['job'], hasDeadLetterQueue: boolean): boolean {
+  return job?.keepsRetrying === undefined ? hasDeadLetterQueue : !job.keepsRetrying;
+}
+
 /**
  * Whether a failure makes a dead letter, or nothing if the worker cannot tell. It is apart from `fateOf`, because
  * reading `queueLimit` must not delay the outcome. That is infinite without a dead-letter queue.
@@ -101,7 +119,8 @@ export function isLastFailure(
   ending: Ending,
   queueLimit: number | undefined,
 ): boolean | undefined {
-  if (ending.action === 'deadLetter' && queueLimit !== Infinity) return true;
+  if (job?.keepsRetrying) return false;
+  if (ending.action === 'deadLetter' && canDeadLetter(job, queueLimit !== Infinity)) return true;
   const limit = job?.maxAttempts ?? queueLimit;
   return limit === undefined ? undefined : number >= limit;
 }

@@ -74,6 +74,12 @@ export class Leases<R> {
     for (const batches of due.values()) void this.#renew(batches, now);
   }
 
+  renewNow(batches: readonly Batch<R>[]): void {
+    const now = performance.now();
+    for (const batch of batches) if (!batch.isLost) batch.renewAt = now;
+    this.tick(now);
+  }
+
   async #renew(batches: Batch<R>[], now: number): Promise<void> {
     const { leaseMs } = this.#source;
     // A hung node may take longer to time out than the lease lasts. So the next attempt does not wait for this one, and uses another node.

@@ -13,19 +13,19 @@ import type {
   Routes,
   Nack,
   ReleaseRequest,
+  ReceivedJob,
   ReceivedMessage,
   SettleResponse,
   SettleResult,
   VisibilityChange,
 } from '../wire.js';
 import { sendWithDetails } from './details.js';
-import { isLastFailure } from './fate.js';
+import { canDeadLetter, isLastFailure } from './fate.js';
 import { identify } from './identity.js';
 import { countLines, hasNewLines, logOf, sendWithLogs } from './job-log.js';
 import { LostReceives } from './lost-receives.js';
 import {
   type Batch,
-  type Ending,
   REQUEST_WEIGHT_MAX,
   type Receive,
   type Received,
@@ -55,6 +55,7 @@ const REFUSED_STATUSES = [400, 413, 429, 507];
 const PLAIN_RECEIVES_MS = 10_000;
 
 type Release = ReleaseRequest['receipts'][number];
+type Sleeper = { item: JobSleep; job: ReceivedJob | undefined };
 
 /** The items of one request, and the index of the batch that each belongs to. */
 class Items<T> {
@@ -101,6 +102,7 @@ export class MessageSource implements Source<string> {
   readonly identity: Record<string, string>;
   readonly #lost = new LostReceives();
   takesResults = false;
+  #takesReasons = false;
   #plainUntil = 0;
   /** The progress that each renewal in flight carries, and when it was sent. */
   readonly #progressInFlight = new Map<Map<Delivery<string>, string>, number>();
@@ -134,7 +136,7 @@ export class MessageSource implements Source<string> {
 
   async receive(receive: Receive<string>, headers?: Record<string, string>): Promise<Received<string>> {
     const { acks, prefetch, waitMs, node, signal } = receive;
-    const { ack } = encode(acks);
+    const { ack } = encode(acks, false);
     const hasLogs = ack.receipts.some(({ log }) => log);
     const hasResults = hasLogs || ack.receipts.some(({ result }) => result !== undefined);
     const json = JSON.stringify({
@@ -159,6 +161,7 @@ export class MessageSource implements Source<string> {
         ),
       );
       const { hints } = body;
+      if (hints) this.#takesReasons = hints.takesReasons === true;
       if (hints && performance.now() < this.#plainUntil) hints.mayPrefetchJobs = false;
       else if (hints) this.takesResults = hints.acksTakeResults ?? false;
       // The retry goes to `#ack`, which fails a job whose result is too large.
@@ -202,7 +205,7 @@ export class MessageSource implements Source<string> {
 
   /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
   async #settleNow(settlements: readonly Settlement<string>[], judge: (error: unknown) => Verdict): Promise<Verdict[]> {
-    const { ack, release, sleep, fail, deadLetter } = encode(settlements);
+    const { ack, release, sleep, fail, deadLetter } = encode(settlements, this.#takesReasons);
     const verdicts = settlements.map((): Verdict => 'ok');
     const [transport, parameter] = [this.#transport, this.queue];
     const send = async <T>(
@@ -269,7 +272,7 @@ export class MessageSource implements Source<string> {
     const fail = (delivery: Delivery<string>, why: string): Promise<SettleResult> => {
       const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result ?? '')} bytes ${why}`;
       delivery.onAck?.(false);
-      return this.#failRefused(`job ${delivery.job?.id}`, { receipt: delivery.receipt, log: logOf(delivery) }, error);
+      return this.#failRefused(delivery.job, { receipt: delivery.receipt, log: logOf(delivery) }, error);
     };
     try {
       const hasLogs = deliveries.some(({ log }) => log);
@@ -303,7 +306,8 @@ export class MessageSource implements Source<string> {
     }
   }
 
-  async #sleep(receipts: JobSleep[]): Promise<SettleResponse> {
+  async #sleep(sleepers: Sleeper[]): Promise<SettleResponse> {
+    const receipts = sleepers.map(({ item }) => item);
     const response = await post(receipts, (body) =>
       this.#transport.request('POST /v1/queues/{id}/sleep', { parameter: this.queue, body }),
     ).catch((error: unknown) => {
@@ -314,15 +318,19 @@ export class MessageSource implements Source<string> {
       const error = results[at]?.error;
       if (response && error?.code !== 'invalid_request') continue;
       const why = error?.message ?? 'it needs release 0.7 of the broker';
-      results[at] = await this.#failRefused('a job', { receipt, log }, `cannot sleep: ${why}`);
+      results[at] = await this.#failRefused(sleepers[at]?.job, { receipt, log }, `cannot sleep: ${why}`);
     }
     return { results };
   }
 
   /** Another attempt would only be refused again. */
-  async #failRefused(job: string, item: Pick<Nack, 'receipt' | 'log'>, error: string): Promise<SettleResult> {
-    this.#transport.warn(`queue ${JSON.stringify(this.queue)}: ${job} failed with ${error}`);
-    const delay = (await this.#attemptLimit()) === Infinity ? REFUSED_DELAY_SECONDS : undefined;
+  async #failRefused(
+    job: ReceivedJob | undefined,
+    item: Pick<Nack, 'receipt' | 'log'>,
+    error: string,
+  ): Promise<SettleResult> {
+    this.#transport.warn(`queue ${JSON.stringify(this.queue)}: job ${job?.id} failed with ${error}`);
+    const delay = canDeadLetter(job, (await this.#attemptLimit()) !== Infinity) ? undefined : REFUSED_DELAY_SECONDS;
     const { results } = await post([{ ...item, error, delay }], (body) =>
       this.#transport.request(`POST /v1/queues/{id}/${delay ? 'nack' : 'dead-letter'}`, {
         parameter: this.queue,
@@ -353,17 +361,20 @@ export class MessageSource implements Source<string> {
       const delivery = batch.deliveries[to];
       if (!ending || !delivery?.onDeadLetter) continue;
       const isLast = isLastFailure({ number: delivery.attempt, job: delivery.job }, ending, await this.#attemptLimit());
-      if (isLast && !(await this.#gotAttemptBack(delivery, ending))) delivery.onDeadLetter?.(true);
+      const reason = ending.action === 'fail' ? ending.reason : undefined;
+      // The broker gives an unknown job more deliveries. Before feature level 9, it goes by the error's text.
+      if (reason === 'unknownJob' || (reason && !this.#takesReasons)) {
+        if (delivery.job ? isLast !== false && (await this.#hasFailed(delivery.job)) : isLast)
+          delivery.onDeadLetter?.(true);
+      } else if (isLast) delivery.onDeadLetter?.(true);
       // Reporting each failure of a job is better than missing its last.
       else if (isLast === undefined && delivery.attributes.job !== undefined) delivery.onDeadLetter?.(false);
     }
   }
 
-  /** Since 0.8, the broker gives an unknown job a few more deliveries. */
-  async #gotAttemptBack({ job }: Delivery<string>, ending: Ending): Promise<boolean> {
-    if (!job || ending.action !== 'fail' || !ending.error.startsWith('unknown job "')) return false;
+  async #hasFailed(job: ReceivedJob): Promise<boolean> {
     const status = await this.#transport.request('GET /v1/jobs/{id}', { parameter: job.id }).catch(() => undefined);
-    return status !== undefined && status.state !== 'failed';
+    return status?.state === 'failed';
   }
 
   /** Returns JSON text, because parsing the progress would round its large integers. */
@@ -390,6 +401,8 @@ export class MessageSource implements Source<string> {
     keepsLogs: boolean,
   ): Delivery<string> {
     const lane = groupId ?? undefined;
+    // Only from feature level 9 does its absence mean that a limit ends the job.
+    if (job && this.#takesReasons) job.keepsRetrying ??= false;
     return new Delivery(
       {
         id: messageId,
@@ -415,10 +428,13 @@ export class MessageSource implements Source<string> {
   }
 }
 
-function encode(settlements: readonly Settlement<string>[]): {
+function encode(
+  settlements: readonly Settlement<string>[],
+  takesReasons: boolean,
+): {
   ack: Items<Delivery<string>>;
   release: Items<Release>;
-  sleep: Items<JobSleep>;
+  sleep: Items<Sleeper>;
   fail: Items<Nack>;
   deadLetter: Items<Nack>;
 } {
@@ -427,7 +443,7 @@ function encode(settlements: readonly Settlement<string>[]): {
       if (verdict !== 'retry') delivery.onAck?.(verdict === 'ok');
     }),
     release: new Items<Release>(),
-    sleep: new Items<JobSleep>(),
+    sleep: new Items<Sleeper>(),
     fail: new Items<Nack>(),
     deadLetter: new Items<Nack>(),
   };
@@ -442,15 +458,17 @@ function encode(settlements: readonly Settlement<string>[]): {
     switch (ending.action) {
       case 'release': {
         const delay = ending.deferMs ? Math.ceil(ending.deferMs / 1000) : undefined;
-        items.release.add(owner, delay || log ? { receipt, delay, log } : receipt);
+        const interrupted = (takesReasons && delivery.job && ending.interrupted) || undefined;
+        items.release.add(owner, delay || log || interrupted ? { receipt, delay, log, interrupted } : receipt);
         break;
       }
       case 'sleep':
-        items.sleep.add(owner, { receipt, delay: Math.ceil(ending.delayMs / 1000), log });
+        items.sleep.add(owner, { item: { receipt, delay: Math.ceil(ending.delayMs / 1000), log }, job: delivery.job });
         break;
       case 'fail': {
         const delay = ending.delayMs && Math.min(Math.ceil(ending.delayMs / 1000), DELAY_SECONDS_MAX);
-        items.fail.add(owner, { receipt, error: ending.error, delay, log, ...ending.details });
+        const reason = takesReasons ? ending.reason : undefined;
+        items.fail.add(owner, { receipt, error: ending.error, reason, delay, log, ...ending.details });
         break;
       }
       case 'deadLetter':

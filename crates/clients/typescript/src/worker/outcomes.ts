@@ -11,6 +11,9 @@ import { ERROR_CHARS_MAX, fateOf } from './fate.js';
 import type { Batch, Ending } from './source.js';
 
 const RETRY_DELAY_MS_MAX = 60_000;
+/** A worker warns of so many unknown jobs, and remembers this much of each name. */
+const UNKNOWN_NAMES_MAX = 100;
+const NAME_CHARS_MAX = 256;
 
 /**
  * Hears how each call of the handler ended, instead of the worker's warnings about that. A handler that returned has
@@ -29,6 +32,8 @@ export class Outcomes<R> {
   readonly #warn: (text: string) => void;
   /** For the observer: the handlers that have returned and wait for their ack, with their times. */
   readonly #unacked = new Map<Delivery<R>, number>();
+  readonly #unknownNames = new Set<string>();
+  #hasWarnedOfRetries = false;
 
   constructor(settings: WorkerSettings, warn: (text: string) => void) {
     this.#settings = settings;
@@ -74,9 +79,28 @@ export class Outcomes<R> {
     if (ending && failed && this.#settings.log.takesErrors)
       delivery.onDeadLetter = (isCertain) =>
         delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, failed.thrown, isCertain));
-    if (warns && !this.#settings.observe)
+    const isUnknown = ending?.action === 'fail' && ending.reason === 'unknownJob';
+    if (isUnknown) this.#warnOfUnknown(delivery);
+    else if (ending?.action === 'fail' && delivery.job?.keepsRetrying) this.#warnOfRetries(delivery);
+    if (warns && !isUnknown && !this.#settings.observe)
       this.#warn(`the handler failed on message ${delivery.id}: ${inspect(failed?.thrown)}`);
     return ending;
+  }
+
+  #warnOfUnknown({ attributes }: Delivery<R>): void {
+    const name = JSON.stringify((attributes.job ?? '').slice(0, NAME_CHARS_MAX));
+    if (this.#unknownNames.has(name) || this.#unknownNames.size >= UNKNOWN_NAMES_MAX) return;
+    this.#unknownNames.add(name);
+    this.#warn(`unknown job ${name}; if another service declares it, give each service its own queue`);
+  }
+
+  #warnOfRetries({ queue }: Delivery<R>): void {
+    if (this.#hasWarnedOfRetries) return;
+    this.#hasWarnedOfRetries = true;
+    this.#warn(
+      'a failed job keeps retrying, because the queue has no dead-letter queue; ' +
+        `add one with \`laneway ctl queue update ${queue} --dlq NAME\``,
+    );
   }
 
   #logLastFailure(delivery: Delivery<R>, thrown: unknown, isCertain: boolean): void {

@@ -1,7 +1,7 @@
 /** What a worker needs of a kind of queue. */
 
 import type { Delivery } from '../message.js';
-import type { WorkerHints } from '../wire.js';
+import type { NackReason, WorkerHints } from '../wire.js';
 import type { ErrorDetails } from './details.js';
 
 export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
@@ -9,9 +9,15 @@ export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 /** What happens to the first message of a batch that was not completed. Those after it are released. */
 export type Ending =
   // The worker waits for `delayMs` before the release, and the broker for `deferMs` after it.
-  | { readonly action: 'release'; readonly delayMs?: number; readonly deferMs?: number }
+  | { readonly action: 'release'; readonly delayMs?: number; readonly deferMs?: number; readonly interrupted?: boolean }
   | { readonly action: 'sleep'; readonly delayMs: number }
-  | { readonly action: 'fail'; readonly error: string; readonly details?: ErrorDetails; readonly delayMs?: number }
+  | {
+      readonly action: 'fail';
+      readonly error: string;
+      readonly details?: ErrorDetails;
+      readonly delayMs?: number;
+      readonly reason?: NackReason;
+    }
   | { readonly action: 'deadLetter'; readonly error: string; readonly details: ErrorDetails };
 
 /** The messages of one lane or FIFO group from one receive, or a single message of a standard queue. */

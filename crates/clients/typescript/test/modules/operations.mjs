@@ -30,6 +30,8 @@ const last = client.messageQueue(`${QUEUE}-next`).job('last', () => print('last'
 
 queue.job('group', (_, job) => job.group);
 queue.job('echo', (text) => text);
+queue.job('report', (_, job) => [1, 2].forEach(() => job.progress('x'.repeat(4_096))));
+queue.job('lookalike', () => Promise.reject(new Error('unknown job "x"')));
 queue.job('first', () => sleep(1_500).then(() => void last.send()));
 queue.job('postpone', () => Promise.reject(new Postpone(3_600_000)));
 queue.job('later', () => Promise.reject(new RetryAfter(3_600_000)));

@@ -17,6 +17,8 @@ export class Broker {
   isDiskLow = false;
   /** Without them, it refuses results and prefetch in a receive, as 0.7 does. */
   hasJobHints = true;
+  /** Whether it has feature level 9, with reasons and watches. */
+  canWatch = true;
   #clock;
   #onEnd;
 
@@ -40,6 +42,7 @@ export class Broker {
 
   serve(request, respond) {
     const { verb, json, headers, path } = request;
+    if (verb === 'watch') return this.#watch(request, respond);
     if (json.receipts) return respond(200, { results: json.receipts.map((item) => this.#settle(verb, item)) });
     if (path.startsWith('/v1/jobs/')) return respond(200, { state: this.jobs[verb].state });
     if (verb !== 'receive') return respond(200, { q: QUEUE, schedules: { schedules: [] }, livez: {} }[verb]);
@@ -56,10 +59,21 @@ export class Broker {
       const leases = messages.map(({ receipt }) => this.leases.get(receipt));
       const mayPrefetchJobs = this.hasJobHints && leases.every(({ mayWait }) => mayWait);
       const hints = { mayPrefetch: false, needsBackoff: false, acksTakeResults: this.hasJobHints, mayPrefetchJobs };
+      if (this.canWatch) Object.assign(hints, { canWatch: true, takesReasons: true });
       if (json.prefetch && !mayPrefetchJobs)
         for (const { receipt } of messages.splice(json.maxMessages - json.prefetch)) this.#settle('release', receipt);
       request.onRead = () => messages.forEach(({ receipt }) => (this.leases.get(receipt).readAt = this.#clock.now));
       respond(200, { messages, acks, hints: leases.length > 0 ? hints : undefined });
+    };
+    poll();
+  }
+
+  #watch({ json, isOpen }, respond) {
+    const deadline = this.#clock.now + json.waitTime * 1000;
+    const poll = () => {
+      const ended = json.receipts.filter((receipt) => this.leases.get(receipt).job.lease?.receipt !== receipt);
+      if (ended.length > 0 || this.#clock.now >= deadline) respond(200, { ended });
+      else if (isOpen()) this.#clock.after(TICK_MS, poll);
     };
     poll();
   }
@@ -107,10 +121,11 @@ export class Broker {
 
   #end(lease, verb, item = {}) {
     const { job } = lease;
+    const isUnknown = this.canWatch ? item.reason === 'unknownJob' : item.error?.startsWith('unknown job "');
     const isFree =
       ['release', 'sleep'].includes(verb) ||
       (verb === 'expiry' && lease.confirmStart && ++job.unconfirmed < 6) ||
-      (item.error?.startsWith('unknown job "') && job.maxAttempts < ATTEMPTS && job.deliveries < ATTEMPTS);
+      (isUnknown && job.maxAttempts < ATTEMPTS && job.deliveries < ATTEMPTS);
     if (isFree) job.attempts--;
     else job.expiries = verb === 'expiry' ? job.expiries + 1 : 0;
     const ends = { ack: 'succeeded', 'dead-letter': 'failed', cancel: 'cancelled' };

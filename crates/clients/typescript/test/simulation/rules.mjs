@@ -6,6 +6,7 @@ export function* checkLease({ job, run, excuse, at, readAt, item }, verb) {
   if (verb === 'expiry' && readAt !== undefined && !excuse) yield 'rule 1: it got no outcome';
   const isSpent = run?.verb === 'nack' && verb === 'dead-letter' && job.attempts >= job.limit;
   if (verb !== 'expiry' && run?.verb && run.verb !== verb && !isSpent) yield `rule 1: its ${run.verb} became ${verb}`;
+  if (item.interrupted && (!run || run.gaveBack)) yield 'its timeline shows an interruption that it did not have';
   if (verb === 'ack' && job.name && item.result !== job.id) yield 'rule 1: its result is lost';
 
   const isOwnFault = run?.hasFailed || job.does === 'crash' || (job.does === 'unknown' && job.deliveries >= 10);

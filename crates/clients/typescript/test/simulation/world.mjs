@@ -101,6 +101,7 @@ export class World {
       onTimeout: job.declared?.onTimeout,
     }));
     this.broker = new Broker(this.clock, jobs, (lease, verb) => this.#onEnd(lease, verb));
+    this.broker.canWatch = plan.canWatch ?? true;
   }
 
   pick = (values) => values[Math.floor(this.random() * values.length)];
@@ -233,10 +234,11 @@ export class World {
     request.json = JSON.parse(request.body ?? '{}');
     this.requests.push(request);
     const items = request.json.receipts ?? request.json.ack ?? request.json.results ?? [];
-    if (request.verb !== 'visibility')
+    if (request.verb !== 'visibility' && request.verb !== 'watch')
       for (const item of items) this.#onSent(this.broker.leases.get(item.receipt ?? item));
     const fault = this.broker.hasQuorum ? this.#plan.fault(request) : 503;
-    if (fault || this.isCutOff) this.#faultAt = this.#freeMs;
+    // A failed watch excuses nothing.
+    if ((fault && request.verb !== 'watch') || this.isCutOff) this.#faultAt = this.#freeMs;
     if (this.isCutOff) return;
     const reply = (...response) =>
       this.clock.after(
