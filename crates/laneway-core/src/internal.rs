@@ -21,6 +21,7 @@ pub mod history {
 pub mod controls {
     pub use crate::messages::controls::*;
     pub use crate::messages::exceptions::{EXCEPTIONS_MAX, UNTIL_RESUMED};
+    pub use crate::messages::forms::ReceivePlan;
     pub use crate::messages::limits::*;
     pub use crate::messages::metadata::{Flag, Park, Setting, SettingValue};
     pub use crate::messages::queue::standard_slot;
@@ -31,6 +32,7 @@ pub mod controls {
 /// The records of jobs.
 pub mod jobs {
     pub use crate::messages::jobs::*;
+    pub use crate::messages::settlement::*;
 }
 
 /// Workflows and their steps.

@@ -7,6 +7,7 @@ mod catalog;
 mod command;
 pub(crate) mod controls;
 pub(crate) mod exceptions;
+pub(crate) mod forms;
 pub(crate) mod jobs;
 pub(crate) mod limits;
 pub(crate) mod metadata;
@@ -16,6 +17,7 @@ pub(crate) mod redelivery;
 mod redrive;
 mod reply;
 mod rows;
+pub(crate) mod settlement;
 mod stored_group;
 pub(crate) mod workflows;
 

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use futures_util::future::{OptionFuture, join_all};
 use laneway_core::command::AckStatus;
 use laneway_core::internal::history::{self, Cause};
-use laneway_node::AckItem;
-use laneway_node::internal::{DescribeFailure, FailedDelivery, FailureSubject};
+use laneway_node::internal::jobs::Extras;
+use laneway_node::internal::{DescribeFailure, FailedDelivery, FailureSubject, failure_details};
 use laneway_node::messages::QueueRef;
+use laneway_node::{AckItem, FeatureLevel};
 use laneway_wire::failures::{AckBatchDetails, ErrorDetails, Failure};
 
 use crate::error::ApiError;
@@ -53,37 +54,33 @@ fn shown(failure: history::Failure) -> Failure {
     shown
 }
 
-/// Stores the class and stack trace of each receipt's failure. The nack that follows reports a bad queue or
-/// receipt.
+/// Below feature level 9, takes the class and stack trace of each receipt's failure, and stores them ahead of
+/// its nack. That nack reports a bad queue or receipt.
 pub(crate) async fn describe_nacks(
     gateway: &Gateway,
     queue: &QueueRef,
-    nacks: Vec<(&str, Option<&str>, Option<&str>)>,
-) {
-    if nacks
-        .iter()
-        .all(|(_, class, stack)| class.is_none() && stack.is_none())
+    receipts: Vec<&str>,
+    extras: &mut [Extras],
+) -> Result<(), ApiError> {
+    if extras.iter().all(|it| it.details.is_none())
+        || gateway.node.has_level(FeatureLevel::RELEASE_0_9).await?
     {
-        return;
+        return Ok(());
     }
     let Ok(queue) = Box::pin(gateway.node.message_queues().resolve(queue)).await else {
-        return;
+        return Ok(());
     };
-    let mut failures = Vec::new();
-    for (receipt, class, stack) in nacks {
-        let Ok(receipt) = receipt.parse() else { continue };
-        let delivery = FailedDelivery::Message(queue.queue_id(), receipt);
-        failures.extend(DescribeFailure::new(
-            delivery,
-            class.unwrap_or_default(),
-            stack.unwrap_or_default(),
-        ));
-    }
+    let failures = receipts.into_iter().zip(extras).filter_map(|(receipt, extras)| {
+        let delivery = FailedDelivery::Message(queue.queue_id(), receipt.parse().ok()?);
+        Some(DescribeFailure::new(delivery, *extras.details.take()?))
+    });
+    let failures = failures.collect();
     gateway
         .node
         .dead_letter_service()
         .describe_failures(failures)
         .await;
+    Ok(())
 }
 
 /// Stores the details of the failures in the body of a Queen ack, which has been parsed as `items`.
@@ -112,11 +109,8 @@ pub(crate) async fn describe_acks(gateway: &Gateway, items: &[AckItem], body: &[
                 lease,
                 transaction_id: Arc::clone(&item.transaction_id),
             };
-            let (class, stack) = (
-                details.error_class.unwrap_or_default(),
-                details.stack.unwrap_or_default(),
-            );
-            failures.extend(DescribeFailure::new(delivery, &class, &stack));
+            let details = failure_details(details.error_class.as_deref(), details.stack.as_deref());
+            failures.extend(details.map(|details| DescribeFailure::new(delivery, details)));
         }
     }
     gateway

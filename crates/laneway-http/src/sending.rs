@@ -62,6 +62,7 @@ pub(crate) fn job_retry(
         (Some(_), _) if !is_job => Err("maxAttempts needs keep".to_owned()),
         (_, Some(_)) if !is_job => Err("backoff needs keep".to_owned()),
         _ => Ok(JobRetry {
+            is_binding: false,
             attempts_max,
             backoff,
         }),

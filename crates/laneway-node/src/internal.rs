@@ -18,7 +18,9 @@ pub use crate::cluster::operation::{Operation, OperationId};
 pub use crate::cluster::overrides::{LeaderChange, LeaderOverrides};
 pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};
 pub use crate::dead_letters::DeadLetters;
-pub use crate::dead_letters::failures::{DescribeFailure, FailedDelivery, Subject as FailureSubject};
+pub use crate::dead_letters::failures::{
+    DescribeFailure, FailedDelivery, Subject as FailureSubject, failure_details,
+};
 pub use crate::dead_letters::listing::DeadLetterScope;
 pub use crate::dead_letters::task::{Source, TaskOptions};
 pub use crate::inspect::expiry::{BacklogOwner, RetentionSubject, TopicBacklogs};
@@ -129,6 +131,7 @@ pub mod jobs {
     pub use crate::messages::jobs::select::JobSelection;
     pub use crate::messages::jobs::store_logs::DeliveryLog;
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
+    pub use crate::messages::settle::parts::Extras;
 }
 
 /// Workflows and their steps.

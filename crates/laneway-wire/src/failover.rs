@@ -35,3 +35,10 @@ pub const JOB_ATTEMPTS_HEADER: &str = "x-laneway-job-attempts";
 
 /// The most names in [`JOB_ATTEMPTS_HEADER`].
 pub const JOB_ATTEMPTS_MAX: usize = 32;
+
+/// In a receive or a renewal: the names of the jobs that the worker declares for the queue, as a form of
+/// names without values. The broker reads the first [`JOB_NAMES_BYTES_MAX`] bytes.
+pub const JOB_NAMES_HEADER: &str = "x-laneway-job-names";
+
+/// The most bytes of [`JOB_NAMES_HEADER`] that count.
+pub const JOB_NAMES_BYTES_MAX: usize = 4_096;

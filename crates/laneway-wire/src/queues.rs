@@ -82,8 +82,9 @@ pub use results::{
     JobSleep, ProgressChange, ProgressRequest, ReceivedJob, SleepRequest,
 };
 pub use settle::{
-    DeadLetterRequest, DetailedNack, DetailedNackRequest, Nack, NackRequest, ReceiptsRequest, Rejection,
-    Release, ReleaseRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
+    DeadLetterRequest, DetailedNack, DetailedNackRequest, Nack, NackReason, NackRequest, ReceiptsRequest,
+    Rejection, Release, ReleaseRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
+    WatchRequest, WatchResponse,
 };
 pub use subscription::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,

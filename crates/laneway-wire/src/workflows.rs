@@ -188,6 +188,9 @@ pub struct JobLog {
     pub lines: Vec<JobLogLine>,
     /// How many older lines were dropped.
     pub dropped: u64,
+    /// Whether lines are missing because a node lacked the memory or the disk for them. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
 }
 
 /// A line of a job's log.

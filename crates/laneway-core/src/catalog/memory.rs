@@ -160,7 +160,9 @@ impl CatalogMachine {
                     self.update_growth(*queue, patch, command.idempotency.is_some())
                 }
                 QueueAction::Subscribe(new) => Growth::New(ROW_BYTES + content_bytes(new)),
-                QueueAction::Delete { .. }
+                // Refusing it would keep the failed jobs in memory.
+                QueueAction::KeepDeadJobs
+                | QueueAction::Delete { .. }
                 | QueueAction::StartRedrive(..)
                 | QueueAction::StartDeadLetterRedrive(..)
                 | QueueAction::CancelRedrive(_)

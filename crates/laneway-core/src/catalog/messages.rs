@@ -3,6 +3,7 @@
 //! Their names are separate from those of lane queues. Every change gives the queue's row a new version, so
 //! partitions and gateways follow one kind of change.
 
+mod dead_jobs;
 mod queues;
 mod redrives;
 mod tables;
@@ -79,6 +80,7 @@ impl CatalogMachine {
             QueueAction::StartDeadLetterRedrive(new, estimate, on_expired) => {
                 self.start_redrive(queue, &new, estimate, Some(on_expired))
             }
+            QueueAction::KeepDeadJobs => self.keep_dead_jobs(queue),
             QueueAction::CancelRedrive(redrive) => self.stop_redrive(queue, redrive, None),
             QueueAction::FinishRedrive(redrive, counts) => self.finish_redrive(queue, redrive, counts),
             QueueAction::Subscribe(config) => self.add_webhook(queue, config),

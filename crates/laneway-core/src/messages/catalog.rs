@@ -95,6 +95,10 @@ pub enum QueueAction {
     /// Like `StartRedrive`, but moves only dead letters. Needs feature level 3.
     #[doc(hidden)]
     StartDeadLetterRedrive(NewRedrive, RedriveEstimate, OnExpired),
+    /// Gives a queue without a dead-letter queue one for the jobs that fail at their own limit. Needs feature
+    /// level 9.
+    #[doc(hidden)]
+    KeepDeadJobs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

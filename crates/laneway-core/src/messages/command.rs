@@ -5,7 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::ControlOp;
+use super::forms::receive_op;
 use super::jobs::{DeleteRecords, Keep, NewPack, PackDormant};
+use super::settlement::SettlePart;
 use super::workflows::WorkflowCommand;
 use super::{
     Age, DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, Idempotency, Position, Queue, Receipt, ResourceId,
@@ -87,6 +89,11 @@ impl MessageCommand {
                 lanes.chain(arguments).collect()
             }
             Operation::Control(ControlOp::Report(_, values)) => values.iter_mut().flatten().collect(),
+            Operation::Control(ControlOp::SettleWith(settlement)) => settlement
+                .parts
+                .iter_mut()
+                .filter_map(SettlePart::block_mut)
+                .collect(),
             Operation::Control(ControlOp::Sleep(sleeps)) => {
                 let copies = sleeps.iter_mut().filter_map(|sleep| sleep.copy.as_mut());
                 copies.map(|copy| &mut copy.block).collect()
@@ -127,12 +134,7 @@ impl MessageCommand {
             | Operation::HoldDeadLetters { .. }
             | Operation::FinishBatch(_)
             | Operation::Control(
-                ControlOp::Receive(..)
-                | ControlOp::ReceiveBy(..)
-                | ControlOp::ReceiveFor(..)
-                | ControlOp::ReceiveOldest(..)
-                | ControlOp::ReceiveRetries(..)
-                | ControlOp::ReceiveFair(..)
+                receive_op!()
                 | ControlOp::Start(_)
                 | ControlOp::GiveBack(..)
                 | ControlOp::Fence(_)

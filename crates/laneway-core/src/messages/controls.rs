@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::jobs::{GiveBack, JobId, Keep, NewLog, Recipient, RestoredJob, Sleep};
+use super::settlement::Settlement;
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
     SendBatch, SendLane, Settle, Transfer,
@@ -158,6 +159,8 @@ pub enum ControlOp {
     PurgeGroup(PurgeWaiting, String),
     /// The reply is that of a settle.
     StoreLogs(Vec<NewLog>),
+    /// The last form of a settle. Needs feature level 9.
+    SettleWith(Settlement),
 }
 
 /// One step of a purge that spares the messages in flight.
@@ -193,28 +196,6 @@ impl Operation {
             return None;
         };
         Some(send)
-    }
-
-    /// Whether it is a receive that no dispatcher has granted.
-    #[doc(hidden)]
-    pub fn is_free_receive(&self) -> bool {
-        matches!(
-            self,
-            Self::Receive(_)
-                | Self::Control(ControlOp::ReceiveBy(_, None, _) | ControlOp::ReceiveFor(_, None, _))
-        )
-    }
-
-    #[doc(hidden)]
-    pub fn as_settle(&self) -> Option<&Settle> {
-        let (Self::Settle(settle)
-        | Self::Control(
-            ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle) | ControlOp::GiveBack(settle, _),
-        )) = self
-        else {
-            return None;
-        };
-        Some(settle)
     }
 }
 

@@ -61,6 +61,8 @@ settings! {
         FairGroups = "laneway.fairGroups", (7, "fairGroups");
         /// A tenant has the same slot in each such queue of the project. Only the queue's creation sets it.
         SharedTenantSlots = "laneway.sharedTenantSlots", (8, "shared slots of tenants");
+        /// The broker created the queue, for another queue's failed jobs.
+        KeepsDeadJobs = "laneway.keepsDeadJobs", (9, "a queue for failed jobs");
         Encrypted = "laneway.encrypted", (3, "encryptionEnabled");
         /// The queue has had a message with a priority. It stays on.
         Priorities = "laneway.priorities", (3, "priority");

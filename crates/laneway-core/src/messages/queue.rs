@@ -130,6 +130,19 @@ pub struct DeadLetterPolicy {
     pub receives_max: u32,
 }
 
+impl DeadLetterPolicy {
+    /// The `receives_max` of a policy that the broker has added. No client can set it.
+    #[doc(hidden)]
+    pub const UNLIMITED: u32 = u32::MAX;
+
+    /// Whether the broker added it, only to keep the jobs that fail at their own limit. Needs feature
+    /// level 9.
+    #[doc(hidden)]
+    pub fn is_implicit(&self) -> bool {
+        self.receives_max == Self::UNLIMITED
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Settings {
     pub visibility_seconds: u32,
@@ -171,10 +184,15 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// The policy that a user has set. [`Self::dead_letter`] also says where failed jobs go without one.
+    #[doc(hidden)]
+    pub fn dead_letter_policy(&self) -> Option<&DeadLetterPolicy> {
+        self.dead_letter.as_ref().filter(|policy| !policy.is_implicit())
+    }
+
     /// Whether a message received this often must not be delivered again.
     pub fn is_exhausted(&self, receive_count: u32) -> bool {
-        self.dead_letter
-            .as_ref()
+        self.dead_letter_policy()
             .is_some_and(|policy| receive_count >= policy.receives_max)
     }
 

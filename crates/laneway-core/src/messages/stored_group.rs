@@ -1,16 +1,52 @@
-//! Stores the tenant of a job or workflow inside structs that cannot gain a field. One of their `bool`s takes
-//! a third value, which carries the tenant and needs feature level 8. Without a tenant, the bytes and the
-//! digest are those of earlier releases.
+//! Stores the later fields of a job or workflow inside structs that cannot gain one. One of their `bool`s
+//! takes a third value, which carries the tenant and needs feature level 8, and a fourth, which also carries
+//! a list of parts and needs level 9. Without those, the bytes and the digest are those of earlier releases.
 
 use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::jobs::{JobRetry, JobSpec};
+use super::jobs::{JobRetry, JobSpec, LogGap};
 use super::workflows::{Plan, StepPlan};
 
+/// A later field of a [`JobSpec`]. Variants are only added at the end, each with a feature level.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum JobPart {
+    LogGap(LogGap),
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct FlagAndGroup(pub(super) bool, pub(super) Option<Box<str>>);
+pub(super) struct Extended(bool, Option<Box<str>>, Vec<JobPart>);
+
+impl Extended {
+    pub(super) fn of(spec: &JobSpec) -> Self {
+        Self(spec.is_truncated, spec.group.clone(), spec.parts())
+    }
+
+    pub(super) fn into_spec(self, name: Box<str>, chosen_id: Option<u128>, retry: JobRetry) -> JobSpec {
+        let Self(is_truncated, group, parts) = self;
+        let mut spec = JobSpec {
+            name,
+            chosen_id,
+            retry,
+            is_truncated,
+            group,
+            log_gap: None,
+        };
+        for part in parts {
+            match part {
+                JobPart::LogGap(gap) => spec.log_gap = Some(gap),
+            }
+        }
+        spec
+    }
+}
+
+impl JobSpec {
+    fn parts(&self) -> Vec<JobPart> {
+        Vec::from_iter(self.log_gap.map(JobPart::LogGap))
+    }
+}
 
 /// The first two variants are stored like a `bool`.
 #[derive(Serialize, Deserialize)]
@@ -18,6 +54,7 @@ enum Binary {
     False,
     True,
     Grouped(bool, Box<str>),
+    Parts(bool, Option<Box<str>>, Vec<JobPart>),
 }
 
 /// The form in a journal's JSON.
@@ -26,40 +63,45 @@ enum Binary {
 enum Text {
     Flag(bool),
     Grouped(bool, Box<str>),
+    Parts(bool, Option<Box<str>>, Vec<JobPart>),
 }
 
-impl Serialize for FlagAndGroup {
+impl Serialize for Extended {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.1.clone() {
-            None => serializer.serialize_bool(self.0),
-            Some(group) if serializer.is_human_readable() => {
-                Text::Grouped(self.0, group).serialize(serializer)
-            }
-            Some(group) => Binary::Grouped(self.0, group).serialize(serializer),
+        let Self(flag, group, parts) = self.clone();
+        match (group, parts.is_empty(), serializer.is_human_readable()) {
+            (None, true, _) => serializer.serialize_bool(flag),
+            (Some(group), true, true) => Text::Grouped(flag, group).serialize(serializer),
+            (Some(group), true, false) => Binary::Grouped(flag, group).serialize(serializer),
+            (group, false, true) => Text::Parts(flag, group, parts).serialize(serializer),
+            (group, false, false) => Binary::Parts(flag, group, parts).serialize(serializer),
         }
     }
 }
 
-impl<'de> Deserialize<'de> for FlagAndGroup {
+impl<'de> Deserialize<'de> for Extended {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
             return Ok(match Text::deserialize(deserializer)? {
-                Text::Flag(flag) => Self(flag, None),
-                Text::Grouped(flag, group) => Self(flag, Some(group)),
+                Text::Flag(flag) => Self(flag, None, Vec::new()),
+                Text::Grouped(flag, group) => Self(flag, Some(group), Vec::new()),
+                Text::Parts(flag, group, parts) => Self(flag, group, parts),
             });
         }
         Ok(match Binary::deserialize(deserializer)? {
-            Binary::False => Self(false, None),
-            Binary::True => Self(true, None),
-            Binary::Grouped(flag, group) => Self(flag, Some(group)),
+            Binary::False => Self(false, None, Vec::new()),
+            Binary::True => Self(true, None, Vec::new()),
+            Binary::Grouped(flag, group) => Self(flag, Some(group), Vec::new()),
+            Binary::Parts(flag, group, parts) => Self(flag, group, parts),
         })
     }
 }
 
-impl Hash for FlagAndGroup {
+impl Hash for Extended {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.hash(state);
         self.1.iter().for_each(|group| group.hash(state));
+        self.2.iter().for_each(|part| part.hash(state));
     }
 }
 
@@ -68,30 +110,26 @@ pub(super) struct StoredSpec {
     name: Box<str>,
     chosen_id: Option<u128>,
     retry: JobRetry,
-    is_truncated: FlagAndGroup,
+    is_truncated: Extended,
 }
 
 impl From<JobSpec> for StoredSpec {
     fn from(spec: JobSpec) -> Self {
+        let parts = spec.parts();
         Self {
             name: spec.name,
             chosen_id: spec.chosen_id,
             retry: spec.retry,
-            is_truncated: FlagAndGroup(spec.is_truncated, spec.group),
+            is_truncated: Extended(spec.is_truncated, spec.group, parts),
         }
     }
 }
 
 impl From<StoredSpec> for JobSpec {
     fn from(stored: StoredSpec) -> Self {
-        let FlagAndGroup(is_truncated, group) = stored.is_truncated;
-        Self {
-            name: stored.name,
-            chosen_id: stored.chosen_id,
-            retry: stored.retry,
-            is_truncated,
-            group,
-        }
+        stored
+            .is_truncated
+            .into_spec(stored.name, stored.chosen_id, stored.retry)
     }
 }
 
@@ -99,6 +137,7 @@ impl Hash for JobSpec {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.name, self.chosen_id, self.retry, self.is_truncated).hash(state);
         self.group.iter().for_each(|group| group.hash(state));
+        self.parts().iter().for_each(|part| part.hash(state));
     }
 }
 
@@ -108,7 +147,7 @@ pub(super) struct StoredPlan {
     key: Option<String>,
     keep_seconds: u32,
     timeout_seconds: u32,
-    parks: FlagAndGroup,
+    parks: Extended,
     steps: Vec<StepPlan>,
 }
 
@@ -119,7 +158,7 @@ impl From<Plan> for StoredPlan {
             key: plan.key,
             keep_seconds: plan.keep_seconds,
             timeout_seconds: plan.timeout_seconds,
-            parks: FlagAndGroup(plan.parks, plan.group),
+            parks: Extended(plan.parks, plan.group, Vec::new()),
             steps: plan.steps,
         }
     }
@@ -127,7 +166,7 @@ impl From<Plan> for StoredPlan {
 
 impl From<StoredPlan> for Plan {
     fn from(stored: StoredPlan) -> Self {
-        let FlagAndGroup(parks, group) = stored.parks;
+        let Extended(parks, group, _) = stored.parks;
         Self {
             project: stored.project,
             key: stored.key,

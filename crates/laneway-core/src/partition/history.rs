@@ -56,6 +56,11 @@ impl Histories<'_> {
         });
     }
 
+    /// Keeps the details of a delivery's failure until [`Self::record`] gets its error.
+    pub(super) fn describe(&mut self, queue: QueueId, key: HistoryKey, delivery: u128, details: Details) {
+        self.edit(queue, key, |history| history.pending = Some((delivery, details)));
+    }
+
     pub(super) fn take(&mut self, key: HistoryKey) -> Option<History> {
         self.table.history(key)?;
         let key = ControlKey::History(key);
@@ -152,8 +157,7 @@ impl PartitionMachine {
 
     fn describe_failure(&mut self, attempt: &Attempt, details: Details) {
         if let Some((queue, key, delivery)) = self.attempt_in_flight(attempt) {
-            let describe = |history: &mut History| history.pending = Some((delivery, details));
-            self.histories().edit(queue, key, describe);
+            self.histories().describe(queue, key, delivery, details);
         }
     }
 

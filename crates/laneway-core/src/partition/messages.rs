@@ -26,6 +26,7 @@ mod redrive;
 mod retries;
 mod send;
 mod settle;
+mod settlement;
 mod split;
 mod stuck;
 #[cfg(test)]
@@ -48,7 +49,7 @@ use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
-use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord, Recipient};
+use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation, Position,
@@ -214,15 +215,7 @@ impl Engine<'_> {
         self.job_end = JobEnd::of(&operation);
         match operation {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
-            Operation::Receive(receive) => {
-                return self.receive(
-                    queue,
-                    receive,
-                    None,
-                    &Recipient::default(),
-                    receive::Choice::IN_TURN,
-                );
-            }
+            stored @ Operation::Receive(_) => return self.receive(queue, stored),
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue))),
             Operation::Import(import) => {

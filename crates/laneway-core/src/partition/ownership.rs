@@ -6,6 +6,8 @@ use crate::command::{Bundle, Command, Nack, Push, WithNacks};
 use crate::controls::ControlCommand;
 use crate::ids::{PartitionId, Slot};
 use crate::messages::controls::ControlOp;
+use crate::messages::forms::{receive_op, settle_op};
+use crate::messages::settlement::SettlePart;
 use crate::messages::{MessageCommand, Operation};
 use crate::state::{CursorMove, MessagePart, StateCommand, Transaction};
 
@@ -99,13 +101,15 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::Control(ControlOp::Import(import, ..)) => {
             import.messages.iter().all(|copy| owns(copy.slot))
         }
-        Operation::Settle(settle)
-        | Operation::Control(
-            ControlOp::Report(settle, _) | ControlOp::SettleExpired(settle) | ControlOp::GiveBack(settle, _),
-        ) => settle
-            .receipts
-            .iter()
-            .all(|(receipt, _)| owns(receipt.position.lane.slot())),
+        Operation::Settle(settle) | Operation::Control(settle_op!(settle)) => {
+            let in_parts = operation.settle_parts().iter().filter_map(SettlePart::receipt);
+            let mut all = settle
+                .receipts
+                .iter()
+                .map(|(receipt, _)| *receipt)
+                .chain(in_parts);
+            all.all(|receipt| owns(receipt.position.lane.slot()))
+        }
         Operation::Control(ControlOp::Requeue(copies)) => {
             copies.iter().all(|copy| owns(copy.from.lane.slot()))
         }
@@ -133,13 +137,8 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::HoldDeadLetters { .. }
         | Operation::FinishBatch(_)
         | Operation::Control(
-            ControlOp::Receive(..)
+            receive_op!()
             | ControlOp::RestoreJobs(_)
-            | ControlOp::ReceiveBy(..)
-            | ControlOp::ReceiveFor(..)
-            | ControlOp::ReceiveOldest(..)
-            | ControlOp::ReceiveRetries(..)
-            | ControlOp::ReceiveFair(..)
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede

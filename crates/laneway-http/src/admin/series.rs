@@ -90,6 +90,7 @@ pub(super) fn message_queue_totals(page: &mut Page, node: &Node) {
     page.add_all(&[], &[
         ("message_queues_sent_total", messages.sent_total(), "Messages and jobs sent to message queues through this node, without duplicates."),
         ("message_queues_acknowledged_total", messages.acknowledged_total(), "Messages and jobs of message queues acknowledged through this node."),
+        ("job_logs_left_out_total", messages.logs_left_out_total(), "Logs of jobs that came through this node and were left out, for lack of memory or disk."),
     ]);
 }
 

@@ -139,7 +139,7 @@ pub(super) async fn check(
     queue_type: QueueType,
     current: Option<&Queue>,
 ) -> Result<(), ApiError> {
-    let had_redrive = current.is_some_and(|queue| queue.settings.dead_letter.is_some());
+    let had_redrive = current.is_some_and(|queue| queue.settings.dead_letter_policy().is_some());
     let has_redrive = patch.dead_letter.as_ref().map_or(had_redrive, Option::is_some);
     let (parks, expires) = (patch.parks(), patch.flag(Flag::DeadLetterOnExpiry));
     let will_park = parks.or_else(|| current.map(Queue::parks));

@@ -231,7 +231,7 @@ fn to_wire(
         DedupScope::Queue => wire::DedupScope::Queue,
     };
     info.paused = settings.paused;
-    info.redrive = settings.dead_letter.as_ref().map(|policy| wire::RedrivePolicy {
+    info.redrive = settings.dead_letter_policy().map(|policy| wire::RedrivePolicy {
         dead_letter_queue: policy.queue.to_string(),
         max_receive_count: policy.receives_max,
     });

@@ -5,14 +5,13 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{Confirms, JobContext, name_in};
+use laneway_node::internal::jobs::{Confirms, Extras, JobContext, name_in};
 use laneway_node::internal::{Delivered, Flag, ReceiveMode};
 use laneway_node::messages::{Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest};
 use laneway_wire::limits::{PREFETCH_ATTEMPTS_MIN, WANT_HINTS_HEADER};
 use laneway_wire::queues as wire;
 
 use super::call::Call;
-use super::log::Logs;
 use super::message::{attributes, text};
 use super::settle;
 use crate::error::ApiError;
@@ -25,7 +24,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 400;
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
     let call = Call::read(gateway, request, &[]).await?;
-    let mut body: wire::JobReceiveRequest = call.body()?;
+    let body: wire::JobReceiveRequest = call.body()?;
     let queue = call.queue().await?;
     let request = ReceiveRequest {
         messages_max: body.max_messages.unwrap_or(1),
@@ -55,11 +54,8 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
                 "a receive with ack cannot have a waitTime; nothing was done",
             ));
         }
-        let logs = Logs::take(&mut body.results, |it| (&it.receipt, &mut it.log));
-        logs.store(&call, &queue).await;
-        let mut acks = Vec::from_iter(body.ack.into_iter().map(|receipt| (receipt, None)));
-        let results = body.results.into_iter();
-        acks.extend(results.map(|ack| (ack.receipt, ack.result.map(settle::text))));
+        let mut acks = Vec::from_iter(body.ack.into_iter().map(|receipt| (receipt, Extras::default())));
+        acks.extend(body.results.into_iter().map(settle::acked));
         let echoes = settle::echoes(acks.iter().map(|(receipt, _)| receipt));
         let both = call
             .messages()
@@ -68,18 +64,20 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         response.acks = settle::results(&call, echoes, outcomes);
         received
     };
+    let mut row = None;
     if (wants_hints || body.prefetch > 0) && !received.is_empty() {
-        let row = Box::pin(call.messages().resolve(&queue)).await;
-        let hints = row.ok().map(|row| hints(&call, &row, &received));
+        row = Box::pin(call.messages().resolve(&queue)).await.ok();
+        let hints = row.as_ref().map(|row| hints(&call, row, &received));
         if received.len() > free_handlers && !hints.is_some_and(|hints| hints.may_prefetch_jobs) {
             Box::pin(release(&call, &queue, received.split_off(free_handlers))).await;
         }
         response.hints = hints.filter(|_| wants_hints);
     }
+    let job = |context| received_job(context, row.as_deref().filter(|_| wants_hints));
     let prefix = call.messages().attribute_prefix();
     response.messages = received
         .into_iter()
-        .map(|it| wire::Delivery::new(received_message(it.received, prefix), it.job.map(received_job)))
+        .map(|it| wire::Delivery::new(received_message(it.received, prefix), it.job.map(job)))
         .collect();
     let bytes = response
         .messages
@@ -135,7 +133,7 @@ fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHint
     // A prefetched delivery that is lost with its worker would use up an attempt.
     let mut jobs = received.iter().filter_map(|it| it.job.as_ref());
     hints.may_prefetch = !has_controls
-        && queue.settings.dead_letter.is_none()
+        && queue.settings.dead_letter_policy().is_none()
         && jobs.all(|job| job.retry.attempts_max.is_none());
     hints.one_per_group = queue.is_fifo() && level >= FeatureLevel::RELEASE_0_5;
     hints.needs_backoff = queue.settings.retry.is_none();
@@ -145,6 +143,8 @@ fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHint
         hints.may_prefetch_jobs =
             !has_controls && !queue.is_fifo() && received.iter().all(|it| may_wait(it, queue, confirms));
     }
+    hints.takes_reasons = level >= FeatureLevel::RELEASE_0_9;
+    hints.can_watch = level >= FeatureLevel::RELEASE_0_9;
     hints
 }
 
@@ -157,8 +157,7 @@ fn may_wait(delivered: &Delivered, queue: &Queue, confirms: &Confirms) -> bool {
     };
     let by_queue = queue
         .settings
-        .dead_letter
-        .as_ref()
+        .dead_letter_policy()
         .map(|policy| policy.receives_max);
     message.receive_count == 1
         && !job.is_unique
@@ -186,8 +185,9 @@ fn received_message(received: ReceivedMessage, prefix: &str) -> wire::ReceivedMe
     }
 }
 
-fn received_job(context: JobContext) -> wire::ReceivedJob {
+fn received_job(context: JobContext, queue: Option<&Queue>) -> wire::ReceivedJob {
     let mut job = wire::ReceivedJob::default();
+    job.keeps_retrying = queue.is_some_and(|queue| context.retry.limit(&queue.settings).is_none());
     (job.id, job.step) = (context.reference().to_string(), context.step);
     (job.max_attempts, job.has_backoff) = (context.retry.attempts_max, context.retry.backoff.is_some());
     job.confirm_start = context.confirm_start;

@@ -1,16 +1,17 @@
-//! Start, ack, nack, release, sleep and visibility changes.
+//! Start, ack, nack, release, sleep, visibility changes and watches.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use laneway_core::internal::jobs::GiveBack;
+use laneway_node::internal::failure_details;
+use laneway_node::internal::jobs::{Extras, NackReason, UNKNOWN_JOB};
 use laneway_node::messages::{Error, ErrorCode, QueueRef, SettleAction, SettleError, SettleRequest};
 use laneway_wire::queues as wire;
 use serde_json::value::RawValue;
 
 use super::call::Call;
-use super::log::Logs;
+use super::log::with_log;
 use crate::error::ApiError;
 use crate::failures::describe_nacks;
 use crate::gateway::Gateway;
@@ -18,6 +19,9 @@ use crate::json;
 
 /// Receipts are echoed in the response. A real one is much shorter than this.
 const ECHO_BYTES_MAX: usize = 1024;
+
+/// Below the 15 s after which some proxies end a request.
+const WATCH_SECONDS_DEFAULT: u32 = 10;
 
 pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
@@ -30,104 +34,102 @@ pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response
 
 pub(crate) async fn ack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::JobAckRequest { mut receipts, .. } = call.body()?;
+    let wire::JobAckRequest { receipts, .. } = call.body()?;
     let queue = call.queue().await?;
-    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
-    logs.store(&call, &queue).await;
-    let items = receipts
-        .into_iter()
-        .map(|ack| ((ack.receipt, SettleAction::Ack), ack.result.map(text)));
-    let (actions, results) = items.unzip();
-    settle(&call, &queue, actions, With::Values(results)).await
+    let items = receipts.into_iter().map(acked);
+    let items = items.map(|(receipt, extras)| ((receipt, SettleAction::Ack), extras));
+    settle(&call, &queue, items.unzip()).await
+}
+
+pub(super) fn acked(ack: wire::JobAck) -> (String, Extras) {
+    let mut extras = with_log(&ack.receipt, ack.log);
+    extras.value = ack.result.map(text);
+    (ack.receipt, extras)
 }
 
 pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::ReleaseRequest { mut receipts, .. } = call.body()?;
+    let wire::ReleaseRequest { receipts, .. } = call.body()?;
     let queue = call.queue().await?;
-    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
-    logs.store(&call, &queue).await;
-    let actions = receipts.into_iter().map(|release| {
-        let action = match release.delay {
-            None | Some(0) => SettleAction::Release,
-            delay_seconds => SettleAction::Nack {
-                delay_seconds,
-                error: None,
-            },
+    let items = receipts.into_iter().map(|release| {
+        let mut extras = with_log(&release.receipt, release.log);
+        extras.reason = match release.delay {
+            _ if release.interrupted => Some(NackReason::Interrupted),
+            Some(1..) => Some(NackReason::Release),
+            _ => None,
         };
-        (release.receipt, action)
+        let action = extras
+            .reason
+            .map_or(SettleAction::Release, |_| SettleAction::Nack {
+                delay_seconds: release.delay,
+                error: None,
+            });
+        ((release.receipt, action), extras)
     });
-    settle(&call, &queue, actions.collect(), With::GiveBack(GiveBack::All)).await
+    settle(&call, &queue, items.unzip()).await
 }
 
 pub(crate) async fn sleep(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::SleepRequest { mut receipts, .. } = call.body()?;
+    let wire::SleepRequest { receipts, .. } = call.body()?;
     let queue = call.queue().await?;
-    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
-    logs.store(&call, &queue).await;
     let echoes = echoes(receipts.iter().map(|item| &item.receipt));
-    let sleeps: Vec<_> = receipts
-        .into_iter()
-        .map(|item| (item.receipt, item.delay))
-        .collect();
-    let outcomes = call.messages().sleep_jobs(&queue, &sleeps).await?;
+    let items = receipts.into_iter().map(|item| {
+        let log = with_log(&item.receipt, item.log);
+        ((item.receipt, item.delay), log)
+    });
+    let (sleeps, logs): (Vec<_>, _) = items.unzip();
+    let outcomes = call.messages().sleep_jobs(&queue, &sleeps, logs).await?;
     let results = results(&call, echoes, outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
 }
 
 pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::DetailedNackRequest { mut receipts, .. } = call.body()?;
+    let wire::DetailedNackRequest { receipts, .. } = call.body()?;
     let queue = call.queue().await?;
-    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
-    logs.store(&call, &queue).await;
-    let details = receipts
-        .iter()
-        .map(|nack| {
-            (
-                nack.receipt.as_str(),
-                nack.error_class.as_deref(),
-                nack.stack.as_deref(),
-            )
-        })
-        .collect();
-    describe_nacks(&call.gateway, &queue, details).await;
-    let actions = receipts.into_iter().map(|nack| {
+    let items = receipts.into_iter().map(|nack| {
+        let mut extras = with_log(&nack.receipt, nack.log);
+        extras.details = failure_details(nack.error_class.as_deref(), nack.stack.as_deref()).map(Box::new);
+        extras.reason = nack_reason(nack.reason, nack.error.as_deref());
         let (delay_seconds, error) = (nack.delay, nack.error);
-        (nack.receipt, SettleAction::Nack { delay_seconds, error })
+        (
+            (nack.receipt, SettleAction::Nack { delay_seconds, error }),
+            extras,
+        )
     });
-    settle(
-        &call,
-        &queue,
-        actions.collect(),
-        With::GiveBack(GiveBack::UnknownJobs),
-    )
-    .await
+    let (actions, mut extras): (Vec<_>, Vec<_>) = items.unzip();
+    let receipts = actions.iter().map(|(receipt, _)| receipt.as_str()).collect();
+    describe_nacks(&call.gateway, &queue, receipts, &mut extras).await?;
+    settle(&call, &queue, (actions, extras)).await
+}
+
+/// Workers before 0.9 give no reason, so their error's text stands for it.
+fn nack_reason(given: Option<wire::NackReason>, error: Option<&str>) -> Option<NackReason> {
+    let reads_as_unknown = error.is_some_and(|error| error.starts_with(UNKNOWN_JOB));
+    match given {
+        Some(wire::NackReason::UnknownJob) => Some(NackReason::UnknownJob),
+        Some(_) => reads_as_unknown.then_some(NackReason::Error),
+        None => reads_as_unknown.then_some(NackReason::UnknownJob),
+    }
 }
 
 pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::DeadLetterRequest { mut receipts, .. } = call.body()?;
+    let wire::DeadLetterRequest { receipts, .. } = call.body()?;
     let queue = call.queue().await?;
-    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
-    logs.store(&call, &queue).await;
-    let details = receipts
-        .iter()
-        .map(|item| {
-            (
-                item.receipt.as_str(),
-                item.error_class.as_deref(),
-                item.stack.as_deref(),
-            )
-        })
-        .collect();
-    describe_nacks(&call.gateway, &queue, details).await;
     let echoes = echoes(receipts.iter().map(|item| &item.receipt));
-    let receipts = receipts.into_iter().map(|item| (item.receipt, item.error));
+    let items = receipts.into_iter().map(|item| {
+        let mut extras = with_log(&item.receipt, item.log);
+        extras.details = failure_details(item.error_class.as_deref(), item.stack.as_deref()).map(Box::new);
+        ((item.receipt, item.error), extras)
+    });
+    let (errors, mut extras): (Vec<_>, Vec<_>) = items.unzip();
+    let receipts = errors.iter().map(|(receipt, _)| receipt.as_str()).collect();
+    describe_nacks(&call.gateway, &queue, receipts, &mut extras).await?;
     let outcomes = call
         .messages()
-        .dead_letter(&queue, receipts.collect(), call.idempotency_key()?)
+        .dead_letter(&queue, errors, extras, call.idempotency_key()?)
         .await?;
     let results = results(&call, echoes, outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
@@ -135,49 +137,49 @@ pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Re
 
 pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::ProgressRequest { mut receipts, .. } = call.body()?;
+    let wire::ProgressRequest { receipts, .. } = call.body()?;
     let queue = call.queue().await?;
-    let logs = Logs::take(&mut receipts, |it| (&it.receipt, &mut it.log));
     let items = receipts.into_iter().map(|change| {
+        let mut extras = with_log(&change.receipt, change.log);
+        extras.value = change.progress.map(text);
         let seconds = change.visibility_timeout;
-        (
-            (change.receipt, SettleAction::Visibility { seconds }),
-            change.progress.map(text),
-        )
+        ((change.receipt, SettleAction::Visibility { seconds }), extras)
     });
-    let (actions, progress) = items.unzip();
-    // The leases come first, since they may be about to end.
-    let response = settle(&call, &queue, actions, With::Values(progress)).await?;
-    logs.store(&call, &queue).await;
-    Ok(response)
+    settle(&call, &queue, items.unzip()).await
 }
 
-pub(super) fn text(value: Box<RawValue>) -> Bytes {
+pub(crate) async fn watch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let wire::WatchRequest {
+        receipts, wait_time, ..
+    } = call.body()?;
+    let queue = call.queue().await?;
+    let (seconds, stop) = (wait_time.unwrap_or(WATCH_SECONDS_DEFAULT), call.gateway.closing());
+    let ended = call
+        .messages()
+        .watch(&queue, &receipts, seconds, Box::pin(stop))
+        .await?;
+    let mut response = wire::WatchResponse::default();
+    response.ended = ended.into_iter().map(|index| receipts[index].clone()).collect();
+    Ok(json::response(StatusCode::OK, &response))
+}
+
+fn text(value: Box<RawValue>) -> Bytes {
     String::from(Box::<str>::from(value)).into()
-}
-
-enum With {
-    /// The result or progress of each receipt.
-    Values(Vec<Option<Bytes>>),
-    GiveBack(GiveBack),
 }
 
 async fn settle(
     call: &Call,
     queue: &QueueRef,
-    receipts: Vec<(String, SettleAction)>,
-    with: With,
+    (receipts, extras): (Vec<(String, SettleAction)>, Vec<Extras>),
 ) -> Result<Response, ApiError> {
     let echoes = echoes(receipts.iter().map(|(receipt, _)| receipt));
     let request = SettleRequest {
         receipts,
         lenient: false,
     };
-    let (messages, key) = (call.messages(), call.idempotency_key()?);
-    let outcomes = match with {
-        With::Values(values) => messages.report(queue, request, values, key).await?,
-        With::GiveBack(which) => messages.give_back(queue, request, which, key).await?,
-    };
+    let key = call.idempotency_key()?;
+    let outcomes = call.messages().settle_with(queue, request, extras, key).await?;
     let results = results(call, echoes, outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
 }

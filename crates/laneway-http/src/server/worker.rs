@@ -1,5 +1,7 @@
 //! The header with which a worker identifies itself on receives and lease renewals.
 
+use std::sync::Arc;
+
 use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::response::Response;
@@ -8,7 +10,9 @@ use laneway_core::internal::jobs::{Confirms, DeclaredLimit};
 use laneway_node::access::Permission;
 use laneway_node::internal::{ReceiveContext, ReceiveIds, Worker};
 use laneway_node::messages::QueueRef;
-use laneway_wire::failover::{CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX};
+use laneway_wire::failover::{
+    CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX, JOB_NAMES_BYTES_MAX, JOB_NAMES_HEADER,
+};
 use laneway_wire::limits::{GROUP_DEFAULT, WORKER_HEADER};
 
 use super::partial;
@@ -42,13 +46,15 @@ pub(super) fn start_handler(
             worker: header.take().map(|header| header.worker.into()),
             ids: ids.unwrap_or_default(),
             confirms: confirms(request.headers()),
+            job_names: job_names(request.headers()),
         });
     }
-    let Some(Header { worker, queue, group }) = header else {
-        return partial::start_handler(route, gateway, request);
-    };
     let is_lane = route.operation.path.ends_with("/extend");
     if !is_lane && !route.operation.path.ends_with("/visibility") {
+        return partial::start_handler(route, gateway, request);
+    }
+    let names = job_names(request.headers());
+    if header.is_none() && names.is_none() {
         return partial::start_handler(route, gateway, request);
     }
     let caller = gateway.principal().clone();
@@ -57,13 +63,28 @@ pub(super) fn start_handler(
     Box::pin(async move {
         let response = renewal.await?;
         let inspector = gateway.node.inspector();
-        if is_lane {
-            inspector.record_lane_renewal(worker, &caller, &queue, &group);
-        } else {
-            inspector.record_renewal(worker, &QueueRef::new(caller.project(), in_path.trim()));
+        let in_path = QueueRef::new(caller.project(), in_path.trim());
+        match header {
+            Some(Header { worker, queue, group }) if is_lane => {
+                inspector.record_lane_renewal(worker, &caller, &queue, &group);
+            }
+            Some(Header { worker, .. }) => inspector.record_renewal(worker, &in_path),
+            None => {}
+        }
+        if let Some(form) = names.filter(|_| !is_lane) {
+            gateway.node.message_queues().renew_job_names(&in_path, form);
         }
         Ok(response)
     })
+}
+
+/// The whole names within the limit.
+fn job_names(headers: &HeaderMap) -> Option<Arc<str>> {
+    let form = headers.get(JOB_NAMES_HEADER)?.to_str().ok()?;
+    if form.len() <= JOB_NAMES_BYTES_MAX {
+        return Some(form.into());
+    }
+    Some(form[..=JOB_NAMES_BYTES_MAX].rsplit_once('&')?.0.into())
 }
 
 /// Skips a limit that is not a number, because the worker still enforces its limits itself.

@@ -36,7 +36,7 @@ pub(super) fn parse_redrive(text: &str) -> Result<RedrivePolicy> {
 }
 
 pub(super) fn describe_redrive(call: &Call, queue: &Queue) -> Option<String> {
-    let policy = queue.settings.dead_letter.as_ref()?;
+    let policy = queue.settings.dead_letter_policy()?;
     // Another API may have changed the target since.
     let given =
         stored(queue, TARGET_ARN).filter(|arn| name_in_arn(arn).is_ok_and(|name| name == policy.queue_name));

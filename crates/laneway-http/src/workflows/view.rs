@@ -64,6 +64,9 @@ pub(super) fn job(status: JobStatus) -> wire::Job {
 
 fn add_details(job: &mut wire::Job, JobDetails { spec, attempts, .. }: JobDetails, arguments: Option<&[u8]>) {
     job.name = Some(String::from(spec.name)).filter(|name| !name.is_empty());
+    if spec.log_gap.is_some() && arguments.is_some() {
+        job.log.get_or_insert_default().incomplete = true;
+    }
     job.group_id = spec.group.map(Into::into);
     (job.max_attempts, job.arguments_truncated) = (spec.retry.attempts_max, spec.is_truncated);
     job.arguments = arguments.map(|bytes| {
@@ -116,11 +119,13 @@ fn attempt(
     (shown.outcome, shown.error) = match end.map(|(_, end)| end) {
         None => (wire::AttemptOutcome::Running, None),
         Some(AttemptEnd::Succeeded) => (wire::AttemptOutcome::Succeeded, None),
-        Some(AttemptEnd::Failed(error)) => (wire::AttemptOutcome::Failed, error.map(Into::into)),
+        Some(AttemptEnd::Failed(error) | AttemptEnd::FailedWith { error, .. }) => {
+            (wire::AttemptOutcome::Failed, error.map(Into::into))
+        }
         Some(AttemptEnd::LeaseExpired) => {
             (wire::AttemptOutcome::LeaseExpired, Some(LEASE_EXPIRED.to_owned()))
         }
-        Some(AttemptEnd::Interrupted) => (wire::AttemptOutcome::Interrupted, None),
+        Some(AttemptEnd::Interrupted | AttemptEnd::Released) => (wire::AttemptOutcome::Interrupted, None),
     };
     shown
 }

@@ -66,14 +66,19 @@ pub struct DescribeFailure {
 }
 
 impl DescribeFailure {
-    /// Cuts both to their limits. `None` if both are empty.
-    pub fn new(delivery: FailedDelivery, class: &str, stack: &str) -> Option<Self> {
-        let details = Details {
-            class: class[..class.floor_char_boundary(FAILURE_TEXT_BYTES_MAX)].to_owned(),
-            stack: shorten(stack).into(),
-        };
-        (details != Details::default()).then_some(Self { delivery, details })
+    pub fn new(delivery: FailedDelivery, details: Details) -> Self {
+        Self { delivery, details }
     }
+}
+
+/// Cuts both to their limits. `None` if both are empty.
+pub fn failure_details(class: Option<&str>, stack: Option<&str>) -> Option<Details> {
+    let class = class.unwrap_or_default();
+    let details = Details {
+        class: class[..class.floor_char_boundary(FAILURE_TEXT_BYTES_MAX)].to_owned(),
+        stack: shorten(stack.unwrap_or_default()).into(),
+    };
+    (details != Details::default()).then_some(details)
 }
 
 /// Keeps both ends, because languages differ in which has the innermost call.

@@ -5,15 +5,19 @@ use std::sync::Arc;
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::internal::controls::{Flag, REASON_EXPIRED};
 use laneway_core::messages::{
-    Age, DeadLetterCopy, MessageCommand, MessageReply, Operation, TRACKED_MESSAGES_MAX,
+    AdminAction, AdminReply, Age, DeadLetterCopy, MessageCommand, MessageReply, Operation, QueueAction,
+    TRACKED_MESSAGES_MAX,
 };
 use laneway_replica::spans::Stage;
+use tracing::info;
 
-use super::DeadLetterInfo;
+use super::jobs::errors::failed;
 use super::leader::Leader;
 use super::payloads::MOVE_BYTES_MAX;
+use super::{DeadLetterInfo, Messages};
 use crate::api::RequestError;
 use crate::routing::features::known_level;
+use crate::stuck::REASON_OPERATOR;
 
 const MOVE_MESSAGES_MAX: usize = 512;
 
@@ -22,6 +26,19 @@ const MOVE_MESSAGES_MAX: usize = 512;
 const RESTARTED_AGES_MAX: u64 = TRACKED_MESSAGES_MAX / 2;
 
 const DEFAULT_REASON: &str = "max receives exceeded";
+
+impl Messages {
+    /// Gives the queue a dead-letter queue for the jobs that have failed at their own limit.
+    pub(super) async fn keep_dead_jobs(&self, queue: QueueId) -> Result<(), RequestError> {
+        let change = AdminAction::Change(queue, QueueAction::KeepDeadJobs);
+        if let AdminReply::Queue { queue, .. } = self.administer(None, change).await.map_err(failed)?
+            && let Some(policy) = &queue.settings.dead_letter
+        {
+            info!(queue = %queue.name, dead_letter_queue = %policy.queue_name, "keeping jobs that fail at their own limit");
+        }
+        Ok(())
+    }
+}
 
 impl Leader<'_> {
     /// Moves one batch, and returns whether there was any. Concurrent calls are safe: the command checks each
@@ -37,14 +54,21 @@ impl Leader<'_> {
                 .into_iter()
                 .map(|message| {
                     let error = message.last_error().filter(|error| !error.is_empty());
+                    let is_rejected =
+                        error != Some(REASON_EXPIRED) && tables.has_attempts_left(source, message);
+                    let default = if is_rejected {
+                        REASON_OPERATOR
+                    } else {
+                        DEFAULT_REASON
+                    };
                     let info = DeadLetterInfo {
                         source: source.id,
                         source_name: source.name.clone(),
                         at: now.wall,
-                        reason: error.unwrap_or(DEFAULT_REASON).to_owned(),
+                        reason: error.unwrap_or(default).to_owned(),
                         receive_count: message.receive_count(),
                     };
-                    (message.position, message.age(), info)
+                    (message.position, message.age(), info, is_rejected)
                 });
             let target = tables.dead_letter_target(queue)?;
             let has_room = tables.limited_records(target) < RESTARTED_AGES_MAX;
@@ -58,7 +82,7 @@ impl Leader<'_> {
         let stored = self.read_dying(queue, positions, MOVE_BYTES_MAX).await?;
         let (mut messages, mut blob, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         let level = known_level(self.replicas)?;
-        for ((from, age, mut info), stored) in due.into_iter().zip(stored) {
+        for ((from, age, mut info, is_rejected), stored) in due.into_iter().zip(stored) {
             // Failures can be much larger than their messages.
             let Some(mut stored) = stored.filter(|_| blob.len() as u64 <= MOVE_BYTES_MAX) else {
                 continue;
@@ -70,7 +94,7 @@ impl Leader<'_> {
             // A job that fails after a long wait must also last as a dead letter.
             let resets_age =
                 source.settings.dead_letter_resets_age || source.has(Flag::DeadLetterOnRetention);
-            if resets_age || has_expired {
+            if resets_age || has_expired || is_rejected {
                 let (since, rank) = (info.at, Offset(messages.len() as u64));
                 stored.envelope.retained_since = None;
                 age = stored.tagged(Age { since, rank }, level).filter(|_| has_room);

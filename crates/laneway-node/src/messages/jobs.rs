@@ -3,6 +3,7 @@
 
 pub(crate) mod actions;
 pub(crate) mod context;
+pub(crate) mod declared;
 pub(crate) mod delete;
 mod dormant;
 pub(crate) mod errors;
@@ -15,8 +16,10 @@ pub(crate) mod packs;
 pub(crate) mod records;
 pub(crate) mod request;
 pub(crate) mod restore;
+pub(crate) mod running;
 pub(crate) mod select;
 pub(crate) mod sleep;
 pub(crate) mod store_logs;
 mod wait;
 mod wake;
+mod watch;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, Grant};
+use laneway_core::internal::controls::{ControlOp, Grant, ReceivePlan};
 use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
 use laneway_replica::Replicas;
@@ -40,10 +40,7 @@ impl AtLeader for Lease {
     type Answer = Result<Option<Vec<Delivered>>, Error>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(self
-            .lease(replicas, group, Operation::Receive(self.receive))
-            .await?
-            .1)
+        Ok(self.lease(replicas, group, None, Recipient::default()).await?.1)
     }
 }
 
@@ -61,11 +58,7 @@ impl AtLeader for GrantedLease {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
         let Self(lease, grant) = self;
         lease
-            .lease(
-                replicas,
-                group,
-                Operation::Control(ControlOp::Receive(lease.receive, grant)),
-            )
+            .lease(replicas, group, Some(grant), Recipient::default())
             .await
     }
 }
@@ -80,8 +73,9 @@ impl AtLeader for LeaseBy {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
         let Self(lease, grant, worker) = self;
-        let operation = Operation::Control(ControlOp::ReceiveBy(lease.receive, grant, worker));
-        lease.lease(replicas, group, operation).await
+        lease
+            .lease(replicas, group, grant, Recipient::named(worker))
+            .await
     }
 }
 
@@ -95,8 +89,7 @@ impl AtLeader for LeaseFor {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
         let Self(lease, grant, worker) = self;
-        let operation = Operation::Control(ControlOp::ReceiveFor(lease.receive, grant, worker));
-        lease.lease(replicas, group, operation).await
+        lease.lease(replicas, group, grant, worker).await
     }
 }
 
@@ -105,7 +98,8 @@ impl Lease {
         self,
         replicas: &Replicas,
         group: PartitionId,
-        operation: Operation,
+        grant: Option<Grant>,
+        worker: Recipient,
     ) -> Result<Counted, RequestError> {
         let leader = Leader::for_read(replicas, group, self.queue, self.version).await?;
         if leader.is_new(self.queue) {
@@ -121,7 +115,7 @@ impl Lease {
         let command = MessageCommand::Queue {
             queue: self.queue,
             replay_key: self.replay_key,
-            operation,
+            operation: ReceivePlan::new(self.receive, grant, worker).into_stored(),
         };
         Ok(match leader.propose(command, Bytes::new()).await? {
             MessageReply::Received(received) => {

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, try_join_all};
 use laneway_core::ids::{PartitionId, Slot};
 use laneway_core::messages::Receive;
@@ -25,6 +24,7 @@ use super::idempotency::{hash128, idempotency};
 use super::jobs::context::Delivered;
 use super::lease::{Found, Lease, Probe};
 use super::lease_request::LeaseVerb;
+use super::settle::parts::Extras;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
     Error, Messages, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage, SettleAction, SettleError,
@@ -95,7 +95,7 @@ impl Messages {
     pub fn ack_and_receive<'a>(
         &'a self,
         queue: &'a QueueRef,
-        acks: Vec<(String, Option<Bytes>)>,
+        acks: Vec<(String, Extras)>,
         mut request: ReceiveRequest,
         mode: ReceiveMode<'a>,
         context: &'a ReceiveContext,
@@ -103,7 +103,7 @@ impl Messages {
         Box::pin(async move {
             request.wait_seconds = Some(0);
             let other_groups = split_off_other_groups(&mut request, mode)?;
-            let (receipts, values): (Vec<_>, Vec<_>) = acks.into_iter().unzip();
+            let (receipts, extras): (Vec<_>, Vec<_>) = acks.into_iter().unzip();
             let first = receipts.first().and_then(|text| text.parse::<Receipt>().ok());
             let acked = first.map(|receipt| receipt.position.lane.slot());
             let acks = SettleRequest {
@@ -118,7 +118,7 @@ impl Messages {
                     Receiver::start(self, queue, request, mode, context, acked)
                 }))
             };
-            let (results, mut receiver) = join(self.report(queue, acks, values, None), receive()).await;
+            let (results, mut receiver) = join(self.settle_with(queue, acks, extras, None), receive()).await;
             let results = results?;
             if let Ok(first) = &receiver
                 && !first.has_result()
@@ -186,6 +186,9 @@ impl Messages {
         self.waiters
             .workers
             .record(&queue.project, source, consumer, wait);
+        if let Some(form) = &context.job_names {
+            self.record_job_names(queue, Arc::clone(form), wait);
+        }
         self.waiters.release_lost_receives(queue.queue_id(), &context.ids);
         self.usage.record(queue, wait);
     }

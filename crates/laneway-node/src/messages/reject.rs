@@ -1,9 +1,11 @@
-//! Dead-lettering by receipt: a nack checks the receipt and records the reason, and then the message is
-//! moved.
+//! Dead-lettering by receipt. From feature level 9 one commit decides it, and the leader moves the messages
+//! afterwards. Below that level a nack checks the receipt and records the reason, and then each is moved.
 
 use futures_util::future::BoxFuture;
+use laneway_core::internal::jobs::NackReason;
 use laneway_raft::FeatureLevel;
 
+use super::settle::parts::Extras;
 use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
 use crate::stuck::{HeadAction, HeadState};
 
@@ -14,18 +16,24 @@ impl Messages {
     /// Moves received messages to the dead-letter queue, each with its reason. Returns the results in request
     /// order.
     ///
-    /// Without a dead-letter queue, or below feature level 3, this is a nack.
+    /// This is a nack for a message that has no limit on its attempts, and below feature level 3.
     #[doc(hidden)]
     pub fn dead_letter<'a>(
         &'a self,
         queue: &'a QueueRef,
         receipts: Vec<(String, Option<String>)>,
+        mut extras: Vec<Extras>,
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<Result<(), SettleError>>, Error>> {
         Box::pin(async move {
             let row = self.resolve(queue).await?;
-            let moves = row.settings.dead_letter.is_some()
+            let has_level_9 = self.router.has_level(FeatureLevel::RELEASE_0_9).await?;
+            let moves = row.settings.dead_letter_policy().is_some()
                 && self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
+            extras.resize_with(receipts.len(), Extras::default);
+            extras
+                .iter_mut()
+                .for_each(|it| it.reason = Some(NackReason::DeadLetter));
             let delay_seconds = moves.then_some(HIDDEN_SECONDS);
             let parsed: Vec<_> = receipts.iter().map(|(text, _)| text.parse().ok()).collect();
             let nacks = receipts
@@ -35,7 +43,9 @@ impl Messages {
                 receipts: nacks.collect(),
                 lenient: false,
             };
-            let mut results = self.settle(queue, nacks, key).await?;
+            let mut results = self.settle_with(queue, nacks, extras, key).await?;
+            // A FIFO group may park, or have earlier messages, which the caller must hear.
+            let moves = moves && (!has_level_9 || row.is_fifo());
             for (result, receipt) in results.iter_mut().zip(parsed) {
                 if let Some(receipt) = receipt.filter(|_| moves && result.is_ok()) {
                     *result = self.move_nacked(&row, receipt).await.map_err(SettleError::Failed);

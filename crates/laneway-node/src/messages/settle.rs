@@ -1,25 +1,27 @@
 //! Ack, nack, release and visibility changes.
 
+pub(crate) mod parts;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{GiveBack, UNKNOWN_JOB};
+use laneway_core::internal::jobs::NackReason;
 use laneway_core::messages::{MessageReply, Operation, Settle};
 use laneway_core::slots::SlotTable;
 use laneway_raft::FeatureLevel;
-use laneway_storage::codec;
 
+use self::parts::{Extras, Settling};
 use super::idempotency::idempotency;
 use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, SMALL_RESULT_BYTES_MAX};
+use super::jobs::store_logs::DeliveryLog;
 use super::leader::Apply;
-use super::payloads::write_block;
 use super::{
     Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest, validate,
 };
+use crate::routing::Route;
 
 /// A nack's error text stays in memory, so it is cut to this length.
 const ERROR_BYTES_MAX: usize = 1_024;
@@ -36,72 +38,81 @@ impl Messages {
         request: SettleRequest,
         key: Option<&str>,
     ) -> Result<Vec<SettleResult>, Error> {
-        self.report(queue, request, Vec::new(), key).await
+        self.settle_with(queue, request, Vec::new(), key).await
     }
 
-    /// Like [`Self::settle`], with a value for each receipt: an ack's is its job's result, and any other's
-    /// its progress. A value that is too large fails its receipt with `MessageTooLarge`.
+    /// Like [`Self::settle`], with extras for no receipt or for each. A value that is too large fails its
+    /// receipt with `MessageTooLarge`. From feature level 9, each partition takes one commit.
     #[doc(hidden)]
-    pub async fn report(
-        &self,
-        queue: &QueueRef,
-        mut request: SettleRequest,
-        mut values: Vec<Option<Bytes>>,
-        key: Option<&str>,
-    ) -> Result<Vec<SettleResult>, Error> {
-        check(&mut request)?;
-        if values.iter().all(Option::is_none) {
-            values.clear();
-        } else {
-            self.check_level_at(FeatureLevel::RELEASE_0_4, "result or progress")
-                .await?;
-        }
-        self.settle_valid(queue, &request, &values, None, key).await
-    }
-
-    /// Like [`Self::settle`], but some nacks use no attempt. Below feature level 8, unknown jobs still use
-    /// one.
-    #[doc(hidden)]
-    pub async fn give_back(
-        &self,
-        queue: &QueueRef,
-        mut request: SettleRequest,
-        which: GiveBack,
-        key: Option<&str>,
-    ) -> Result<Vec<SettleResult>, Error> {
-        check(&mut request)?;
-        let mut errors = request.receipts.iter().filter_map(|(_, action)| match action {
-            SettleAction::Nack { error, .. } => Some(error.as_deref().unwrap_or_default()),
-            _ => None,
-        });
-        let level = FeatureLevel::RELEASE_0_8;
-        let applies = match which {
-            GiveBack::All => errors.next().is_some(),
-            GiveBack::UnknownJobs => {
-                self.router.feature_level() >= level && errors.any(|error| error.starts_with(UNKNOWN_JOB))
-            }
-        };
-        if applies {
-            self.check_level_at(level, "a release with a delay").await?;
-        }
-        self.settle_valid(queue, &request, &[], applies.then_some(which), key)
-            .await
-    }
-
-    fn settle_valid<'a>(
+    pub fn settle_with<'a>(
         &'a self,
         queue: &'a QueueRef,
-        request: &'a SettleRequest,
-        values: &'a [Option<Bytes>],
-        give_back: Option<GiveBack>,
+        mut request: SettleRequest,
+        mut extras: Vec<Extras>,
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SettleResult>, Error>> {
         Box::pin(async move {
-            self.on_queue(queue, move |queue| {
-                self.settle_in(queue, request, values, give_back, key)
-            })
-            .await
+            check(&mut request)?;
+            if extras.iter().any(|it| it.value.is_some()) {
+                self.check_level_at(FeatureLevel::RELEASE_0_4, "result or progress")
+                    .await?;
+            }
+            // A value is the same in the older form, so only the other parts need the true level.
+            let gains = |it: &Extras| it.reason.is_some() || it.details.is_some() || it.log.is_some();
+            let has_level_9 =
+                extras.iter().any(gains) && self.router.has_level(FeatureLevel::RELEASE_0_9).await?;
+            let mut late_logs = Vec::new();
+            if !has_level_9 && extras.iter().any(gains) {
+                late_logs = Box::pin(self.fit_level_8(queue, &mut request, &mut extras)).await?;
+            }
+            let (request, extras) = (&request, &extras[..]);
+            let settle = move |queue| self.settle_in(queue, request, extras, has_level_9, key);
+            let results = self.on_queue(queue, settle).await?;
+            if !late_logs.is_empty() {
+                self.store_logs(queue, late_logs).await;
+            }
+            Ok(results)
         })
+    }
+
+    /// Below feature level 9, logs take a commit of their own, and a nack has fewer reasons. Returns the logs
+    /// of renewals, which must wait because the leases may be about to end.
+    async fn fit_level_8(
+        &self,
+        queue: &QueueRef,
+        request: &mut SettleRequest,
+        extras: &mut [Extras],
+    ) -> Result<Vec<DeliveryLog>, Error> {
+        let level = FeatureLevel::RELEASE_0_8;
+        let (mut logs, mut late_logs) = (Vec::new(), Vec::new());
+        for ((_, action), extras) in request.receipts.iter_mut().zip(extras) {
+            match (extras.reason, &*action) {
+                (
+                    Some(NackReason::Interrupted),
+                    SettleAction::Nack {
+                        delay_seconds: None | Some(0),
+                        ..
+                    },
+                ) => {
+                    (*action, extras.reason) = (SettleAction::Release, None);
+                }
+                (Some(NackReason::Release | NackReason::Interrupted), _) => {
+                    self.check_level_at(level, "a release with a delay").await?;
+                }
+                (Some(NackReason::UnknownJob), _) if self.router.has_level(level).await? => {}
+                _ => extras.reason = None,
+            }
+            extras.details = None;
+            let log = extras.log.take().map(Arc::unwrap_or_clone);
+            match action {
+                SettleAction::Visibility { .. } => late_logs.extend(log),
+                _ => logs.extend(log),
+            }
+        }
+        if !logs.is_empty() {
+            self.store_logs(queue, logs).await;
+        }
+        Ok(late_logs)
     }
 
     /// Releases messages that no client received, wherever a split has moved them. Errors are ignored: the
@@ -130,30 +141,35 @@ impl Messages {
         &self,
         queue: Arc<Queue>,
         request: &SettleRequest,
-        values: &[Option<Bytes>],
-        give_back: Option<GiveBack>,
+        extras: &[Extras],
+        has_level_9: bool,
         key: Option<&str>,
     ) -> Result<Vec<SettleResult>, Error> {
-        let idempotency = match values {
-            [] => idempotency(key, ("settle", queue.id), request)?,
-            _ => idempotency(key, ("settle", queue.id), &(request, values))?,
+        let idempotency = if key.is_some() && extras.iter().any(|it| it.value.is_some()) {
+            let values = Vec::from_iter(extras.iter().map(|it| &it.value));
+            idempotency(key, ("settle", queue.id), &(request, values))?
+        } else {
+            idempotency(key, ("settle", queue.id), request)?
         };
-        let (valid, all) = parse(request, values, self.result_bytes_max(values).await?);
-        let values = self.seal_values(&queue, values)?;
-        let replay_key = self.bind_key(&queue, idempotency).await?;
-        let settle = |part: &[Indexed]| {
-            let (settle, blob) = operation(request, &values, give_back, part);
-            Apply::new(&queue, replay_key, settle).with_blob(blob)
+        let (valid, all) = parse(request, extras, self.result_bytes_max(extras).await?);
+        let settling = &Settling {
+            queue: &queue,
+            request,
+            extras: &self.seal(&queue, extras)?,
+            replay_key: self.bind_key(&queue, idempotency).await?,
+            has_level_9,
         };
+        let settle =
+            |route, part: Vec<Indexed>| async move { self.settle_part(settling, route, &part).await };
         self.apply_to_receipts(&valid, all, settle).await
     }
 
-    /// Applies one command in each partition that has some of the receipts, and puts their results in `all`.
-    pub(super) async fn apply_to_receipts(
+    /// Calls `apply` for each partition that has some of the receipts, and puts their results in `all`.
+    pub(super) async fn apply_to_receipts<F: Future<Output = Option<Result<MessageReply, Error>>>>(
         &self,
         valid: &[Indexed],
         mut all: Vec<SettleResult>,
-        command: impl Fn(&[Indexed]) -> Apply,
+        apply: impl Fn(Route, Vec<Indexed>) -> F,
     ) -> Result<Vec<SettleResult>, Error> {
         let mut pending = valid.to_vec();
         let (mut failures, mut all_failed) = (Vec::new(), true);
@@ -166,9 +182,7 @@ impl Messages {
                     .or_default()
                     .push(item);
             }
-            let calls = parts
-                .iter()
-                .map(|(route, part)| self.apply_by(*route, command(part)));
+            let calls = parts.iter().map(|(route, part)| apply(*route, part.clone()));
             let replies = join_all(calls.collect::<Vec<_>>()).await;
             for ((route, part), reply) in parts.into_iter().zip(replies) {
                 match reply {
@@ -196,16 +210,13 @@ impl Messages {
     }
 
     /// The limit of one result. Fails if those within it are too large for one command.
-    async fn result_bytes_max(&self, values: &[Option<Bytes>]) -> Result<usize, Error> {
-        let is_small = values
-            .iter()
-            .flatten()
-            .all(|value| value.len() <= SMALL_RESULT_BYTES_MAX);
+    async fn result_bytes_max(&self, extras: &[Extras]) -> Result<usize, Error> {
+        let sizes = || extras.iter().filter_map(|it| it.value.as_ref()).map(Bytes::len);
+        let is_small = sizes().all(|bytes| bytes <= SMALL_RESULT_BYTES_MAX);
         if is_small || !Box::pin(self.router.has_level(FeatureLevel::RELEASE_0_7)).await? {
             return Ok(SMALL_RESULT_BYTES_MAX);
         }
-        let sizes = values.iter().flatten().map(Bytes::len);
-        let bytes: usize = sizes.filter(|bytes| *bytes <= RESULT_BYTES_MAX).sum();
+        let bytes: usize = sizes().filter(|bytes| *bytes <= RESULT_BYTES_MAX).sum();
         if bytes > validate::BATCH_BYTES_MAX {
             let text = format!(
                 "the results have {bytes} bytes together, and the limit is {}",
@@ -216,14 +227,21 @@ impl Messages {
         Ok(RESULT_BYTES_MAX)
     }
 
-    fn seal_values(&self, queue: &Queue, values: &[Option<Bytes>]) -> Result<Vec<Option<Bytes>>, Error> {
-        let mut values = values.to_vec();
-        for value in values.iter_mut().flatten() {
-            if let Some(sealed) = self.keyring.seal_body(&queue.name, value, queue.is_encrypted())? {
-                *value = sealed.into();
+    fn seal(&self, queue: &Queue, extras: &[Extras]) -> Result<Vec<Extras>, Error> {
+        let mut extras = extras.to_vec();
+        for Extras { value, details, .. } in &mut extras {
+            // A stack trace quotes errors and their causes, which often quote the payload.
+            let stack = details
+                .as_mut()
+                .map(|it| &mut it.stack)
+                .filter(|it| !it.is_empty());
+            for text in value.iter_mut().chain(stack) {
+                if let Some(sealed) = self.keyring.seal_body(&queue.name, text, queue.is_encrypted())? {
+                    *text = sealed.into();
+                }
             }
         }
-        Ok(values)
+        Ok(extras)
     }
 }
 
@@ -246,7 +264,7 @@ fn check(request: &mut SettleRequest) -> Result<(), Error> {
 /// The receipts to settle, and an error for each item of the request, which their results replace.
 fn parse(
     request: &SettleRequest,
-    values: &[Option<Bytes>],
+    extras: &[Extras],
     result_bytes_max: usize,
 ) -> (Vec<Indexed>, Vec<SettleResult>) {
     let (mut valid, mut all) = (
@@ -255,7 +273,10 @@ fn parse(
     );
     for (index, (text, action)) in request.receipts.iter().enumerate() {
         let Ok(receipt) = text.parse() else { continue };
-        let bytes = values.get(index).and_then(Option::as_ref).map_or(0, Bytes::len);
+        let bytes = extras
+            .get(index)
+            .and_then(|it| it.value.as_ref())
+            .map_or(0, Bytes::len);
         let (field, bytes_max) = match action {
             SettleAction::Ack => ("result", result_bytes_max),
             _ => ("progress", PROGRESS_BYTES_MAX),
@@ -268,39 +289,6 @@ fn parse(
         }
     }
     (valid, all)
-}
-
-/// The operation for one partition, and its blob.
-fn operation(
-    request: &SettleRequest,
-    values: &[Option<Bytes>],
-    give_back: Option<GiveBack>,
-    part: &[Indexed],
-) -> (Operation, Vec<u8>) {
-    let receipts = part
-        .iter()
-        .map(|(index, receipt)| (*receipt, request.receipts[*index].1.clone()));
-    let settle = Settle {
-        receipts: receipts.collect(),
-        lenient: request.lenient,
-    };
-    let mut blob = Vec::new();
-    if let Some(which) = give_back {
-        return (Operation::Control(ControlOp::GiveBack(settle, which)), blob);
-    }
-    if values.is_empty() {
-        return (Operation::Settle(settle), blob);
-    }
-    let blocks = part.iter().map(|(index, _)| {
-        let value = values.get(*index)?.as_ref()?;
-        Some(write_block(&mut blob, |blob| {
-            codec::push_frame(blob, "", None, None, value)
-        }))
-    });
-    (
-        Operation::Control(ControlOp::Report(settle, blocks.collect())),
-        blob,
-    )
 }
 
 /// The indexes that a partition's results stand for. A reply that was recorded before a split covers both

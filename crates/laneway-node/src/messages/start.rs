@@ -23,9 +23,10 @@ impl Messages {
         let texts = receipts.iter().enumerate();
         let valid = &Vec::from_iter(texts.filter_map(|(index, text)| Some((index, text.parse().ok()?))));
         self.on_queue(queue, move |queue| async move {
-            let start = |part: &[Indexed]| {
+            let start = |route, part: Vec<Indexed>| {
                 let receipts = part.iter().map(|(_, receipt)| *receipt).collect();
-                Apply::new(&queue, None, Operation::Control(ControlOp::Start(receipts)))
+                let start = Operation::Control(ControlOp::Start(receipts));
+                self.apply_by(route, Apply::new(&queue, None, start))
             };
             let results = vec![Err(SettleError::Malformed); receipts.len()];
             self.apply_to_receipts(valid, results, start).await

@@ -26,6 +26,7 @@ type CountsByQueue = BTreeMap<QueueId, (u64, u64)>;
 pub(crate) struct Traffic {
     pub(crate) sent: AtomicU64,
     pub(crate) acknowledged: AtomicU64,
+    pub(crate) logs_left_out: AtomicU64,
     intervals: Mutex<BTreeMap<u64, CountsByQueue>>,
 }
 
@@ -46,6 +47,12 @@ impl Messages {
     #[doc(hidden)]
     pub fn acknowledged_total(&self) -> u64 {
         self.traffic.acknowledged.load(Relaxed)
+    }
+
+    /// The logs of jobs that came through this node and could not be stored.
+    #[doc(hidden)]
+    pub fn logs_left_out_total(&self) -> u64 {
+        self.traffic.logs_left_out.load(Relaxed)
     }
 
     pub(super) fn count_reply(&self, queue: QueueId, operation: &Operation, reply: &MessageReply) {

@@ -44,6 +44,8 @@ const EXPIRY_LANES_MAX: usize = 2_048;
 struct Work {
     queues: u32,
     dead_letters: Vec<QueueId>,
+    /// Queues with failed jobs and no dead-letter queue.
+    dead_jobs: Vec<QueueId>,
     /// With the retention cutoff.
     expiries: Vec<(QueueId, WallTime)>,
     /// Queues that have messages with a priority, such as dead letters, and do not know yet.
@@ -83,6 +85,8 @@ impl Work {
             }
             work.dead_letters
                 .extend(tables.has_dead_letters_due(id).then_some(id));
+            work.dead_jobs
+                .extend(tables.needs_dead_letter_queue(queue).then_some(id));
             work.expiries
                 .extend(tables.needs_expiry(id, cutoff).then_some((id, cutoff)));
             if !queue.has(Flag::Priorities) && !tables.priority_counts(id).is_empty() {
@@ -131,15 +135,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
             .err()
             .or(error);
     }
-    for &queue in &work.dead_letters {
-        for _ in 0..MOVES_PER_PASS_MAX {
-            let moved = leader.move_dead_letters(queue).await;
-            if moved != Ok(true) {
-                error = moved.err().or(error);
-                break;
-            }
-        }
-    }
+    error = Box::pin(move_dead_letters(owner, &leader, &work)).await.or(error);
     if work.trim {
         error = leader
             .propose(MessageCommand::Trim, Bytes::new())
@@ -159,6 +155,26 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
         }
         _ => Next::after(pause).despite(error),
     })
+}
+
+/// Returns the last error.
+async fn move_dead_letters(owner: &Messages, leader: &Leader<'_>, work: &Work) -> Option<RequestError> {
+    let mut error = None;
+    if owner.router.feature_level() >= FeatureLevel::RELEASE_0_9 {
+        for &queue in &work.dead_jobs {
+            error = owner.keep_dead_jobs(queue).await.err().or(error);
+        }
+    }
+    for &queue in work.dead_letters.iter().chain(&work.dead_jobs) {
+        for _ in 0..MOVES_PER_PASS_MAX {
+            let moved = leader.move_dead_letters(queue).await;
+            if moved != Ok(true) {
+                error = moved.err().or(error);
+                break;
+            }
+        }
+    }
+    error
 }
 
 /// Returns the last error.

@@ -13,6 +13,8 @@ pub struct ReceiveContext {
     pub worker: Option<Arc<Worker>>,
     pub ids: ReceiveIds,
     pub confirms: Confirms,
+    /// The names of the jobs that it declares, as a form.
+    pub job_names: Option<Arc<str>>,
 }
 
 impl ReceiveContext {
@@ -22,6 +24,7 @@ impl ReceiveContext {
             worker: None,
             ids: ReceiveIds::none(),
             confirms: Confirms::Nothing,
+            job_names: None,
         };
         &EMPTY
     }

@@ -73,15 +73,23 @@ pub(crate) enum Source {
     Queue(QueueId),
     /// One entry serves all queues of a namespace or task, however many there are.
     Filter(QueueFilter),
+    /// The workers of a queue that declare these jobs, as a form of their names.
+    JobNames(QueueId, Arc<str>),
 }
 
 impl Source {
     fn bytes(&self) -> u64 {
-        let Self::Filter(filter) = self else {
-            return QUEUE_BYTES;
+        let text_bytes = match self {
+            Self::Queue(_) => 0,
+            Self::Filter(filter) => filter
+                .namespace
+                .iter()
+                .chain(&filter.task)
+                .map(|name| name.len())
+                .sum(),
+            Self::JobNames(_, form) => form.len(),
         };
-        let names = filter.namespace.iter().chain(&filter.task);
-        QUEUE_BYTES + names.map(|name| name.len() as u64).sum::<u64>()
+        QUEUE_BYTES + text_bytes as u64
     }
 }
 
@@ -205,6 +213,20 @@ impl Workers {
             }
         }
         listing
+    }
+
+    /// The forms of names that the queue's live workers declare.
+    pub(crate) fn job_names(&self, project: &str, queue: QueueId, now: Instant) -> Vec<Arc<str>> {
+        let state = self.swept_state(now);
+        let first = Source::JobNames(queue, "".into());
+        let sources = state.projects.get(project).into_iter();
+        let forms = sources.flat_map(|project| project.sources.range(&first..));
+        let forms = forms.map_while(|(source, workers)| match source {
+            Source::JobNames(id, form) if *id == queue => Some((form, workers)),
+            _ => None,
+        });
+        let live = forms.filter(|(_, workers)| workers.contacts.values().any(|contact| now < contact.until));
+        live.map(|(form, _)| Arc::clone(form)).collect()
     }
 
     /// A deleted queue's id is never used again, so its consumers expire like any others.

@@ -11,13 +11,11 @@ use std::sync::atomic::Ordering;
 use laneway_core::command::{Claim, Command};
 use laneway_core::ids::{LaneId, QueueId};
 use laneway_core::internal::Owner;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::messages::Operation;
+use laneway_core::internal::controls::{LaneChoice, ReceivePlan};
 use laneway_core::partition::PartitionMachine;
 use laneway_raft::FeatureLevel;
 use tokio::time::Instant;
 
-use super::oldest::receive_parts;
 use super::probes::{Probes, acked_queues};
 use super::{ClaimAsk, Running};
 use crate::memory::MemoryAccount;
@@ -225,10 +223,8 @@ impl Running {
 
     /// Limits a receive on a retry-only queue to its probes, or else to the retries. Returns the number of
     /// lanes that it names.
-    pub(super) fn choose_retries(&mut self, queue: QueueId, operation: &mut Operation) -> usize {
-        let Some((receive, grant, worker)) = receive_parts(operation) else {
-            return 0;
-        };
+    pub(super) fn choose_retries(&mut self, queue: QueueId, plan: &mut ReceivePlan) -> usize {
+        let receive = &mut plan.receive;
         let tables = self.machine.messages();
         let visible = tables
             .top_priority(queue)
@@ -242,8 +238,10 @@ impl Running {
         }
         let lanes: Vec<_> = self.retry_lanes(queue, None).collect();
         let count = lanes.len();
-        if self.context.level.allows(FeatureLevel::RELEASE_0_6) {
-            *operation = Operation::Control(ControlOp::ReceiveRetries(*receive, grant, worker, lanes));
+        if self.context.level.allows(FeatureLevel::RELEASE_0_8) {
+            plan.lanes = LaneChoice::AllRetries(lanes);
+        } else if self.context.level.allows(FeatureLevel::RELEASE_0_6) {
+            plan.lanes = LaneChoice::Retries(lanes);
         } else {
             // Below feature level 6 the lanes take turns, so new messages pass until a retry has its turn.
             receive.messages_max = receive.messages_max.min(u32::try_from(count).unwrap_or(u32::MAX));

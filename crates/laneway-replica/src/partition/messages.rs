@@ -6,8 +6,8 @@ use bytes::Bytes;
 use laneway_core::command::{Block, Command};
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::internal::MessageAction;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{JobKey, Keep};
+use laneway_core::internal::controls::{ControlOp, ReceivePlan};
+use laneway_core::internal::jobs::{Confirms, JobKey, Keep};
 use laneway_core::internal::workflows::WorkflowCommand;
 use laneway_core::messages::{
     DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
@@ -15,6 +15,7 @@ use laneway_core::messages::{
 };
 use laneway_core::reply::Reply;
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use laneway_storage::dedup::DedupKey;
 
@@ -35,7 +36,6 @@ impl Running {
         draft: &mut Draft,
     ) -> Plan {
         let respond = |reply| Plan::Answer(Ok(Reply::Messages(reply)));
-        self.drop_needless_worker(&mut command);
         match &mut command {
             MessageCommand::Queue {
                 operation:
@@ -80,31 +80,33 @@ impl Running {
                 draft.bytes += 2 * ITEM_BYTES;
             }
         }
-        if let MessageCommand::Queue { queue, operation, .. } = &mut command {
-            let lanes = if self.is_retry_only(*queue) {
-                self.choose_retries(*queue, operation)
-            } else {
-                self.choose_oldest(*queue, operation)
-            };
-            draft.bytes += ITEM_BYTES * lanes;
-            self.make_fair(operation);
+        if let MessageCommand::Queue { queue, operation, .. } = &mut command
+            && operation.is_receive()
+        {
+            let asked = std::mem::replace(operation, Operation::Purge);
+            let plan = ReceivePlan::from_stored(asked).expect("it is a receive");
+            *operation = self.plan_receive(*queue, plan, draft).into_stored();
         }
         Plan::Propose(Command::Messages(command))
     }
 
-    /// Only the record of a job keeps a worker's name, so a receive of plain messages does not log it.
-    fn drop_needless_worker(&self, command: &mut MessageCommand) {
+    fn plan_receive(&mut self, queue: QueueId, mut plan: ReceivePlan, draft: &mut Draft) -> ReceivePlan {
         let tables = self.machine.messages();
-        if let MessageCommand::Queue { queue, operation, .. } = command
-            && let Operation::Control(ControlOp::ReceiveBy(receive, grant, _)) = *operation
+        // Only the record of a job keeps a worker's name, so a receive of plain messages does not log it.
+        if plan.worker.confirms == Confirms::Nothing
             && !tables.has_job_messages()
-            && tables.is_receivable(*queue)
+            && tables.is_receivable(queue)
         {
-            *operation = match grant {
-                Some(grant) => Operation::Control(ControlOp::Receive(receive, grant)),
-                None => Operation::Receive(receive),
-            };
+            plan.worker.name = None;
         }
+        let lanes = if self.is_retry_only(queue) {
+            self.choose_retries(queue, &mut plan)
+        } else {
+            self.choose_oldest(queue, &mut plan)
+        };
+        draft.bytes += ITEM_BYTES * lanes;
+        plan.is_fair = self.context.level.allows(FeatureLevel::RELEASE_0_7);
+        plan
     }
 
     /// Whether a receive proposed now could have any other reply than an empty one.
@@ -232,9 +234,15 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             operation: Operation::Control(ControlOp::StoreLogs(logs)),
             ..
         } => ITEM_BYTES * logs.len(),
-        MessageCommand::Queue { operation, .. } => operation
-            .as_settle()
-            .map_or(0, |settle| settle.receipts.iter().map(settle_bytes).sum()),
+        MessageCommand::Queue { operation, .. } => {
+            let receipts = operation
+                .as_settle()
+                .into_iter()
+                .flat_map(|settle| &settle.receipts);
+            let parts = operation.settle_parts().iter();
+            let parts = parts.map(|part| ITEM_BYTES + part.text_bytes());
+            receipts.map(settle_bytes).chain(parts).sum()
+        }
         MessageCommand::DeleteRecords(command) => size_of_val(command.ids.as_slice()),
         MessageCommand::PackDormant(command) => size_of_val(command.spans.as_slice()),
         MessageCommand::PackJobs(packs) => packs

@@ -5,12 +5,9 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::mem::take;
 
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::controls::{ControlOp, Grant, LaneChoice};
-use laneway_core::internal::jobs::Recipient;
-use laneway_core::messages::{Operation, Receive};
+use laneway_core::internal::controls::{LaneChoice, ReceivePlan};
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 
@@ -63,43 +60,13 @@ impl Running {
     }
 
     /// Makes a receive name the lanes with the oldest messages, if it has a choice. Returns their number.
-    pub(super) fn choose_oldest(&mut self, queue: QueueId, operation: &mut Operation) -> usize {
-        let Some((&mut receive, grant, worker)) = receive_parts(operation) else {
-            return 0;
-        };
-        let Some(lanes) = self.lanes_for(queue, receive.messages_max as usize) else {
-            return 0;
-        };
+    pub(super) fn choose_oldest(&mut self, queue: QueueId, plan: &mut ReceivePlan) -> usize {
+        let lanes = self
+            .lanes_for(queue, plan.receive.messages_max as usize)
+            .unwrap_or_default();
         let count = lanes.len();
-        *operation = Operation::Control(ControlOp::ReceiveOldest(receive, grant, worker, lanes));
+        plan.lanes = LaneChoice::Oldest(lanes);
         count
-    }
-
-    /// Turns any receive into a fair one with the same lanes, if the feature level allows that.
-    pub(super) fn make_fair(&self, operation: &mut Operation) {
-        if !self.context.level.allows(FeatureLevel::RELEASE_0_7) {
-            return;
-        }
-        let fair = match &mut *operation {
-            Operation::Control(ControlOp::ReceiveOldest(receive, grant, worker, lanes)) => {
-                ControlOp::ReceiveFair(*receive, *grant, take(worker), LaneChoice::Oldest(take(lanes)))
-            }
-            Operation::Control(ControlOp::ReceiveRetries(receive, grant, worker, lanes)) => {
-                let lanes = if self.context.level.allows(FeatureLevel::RELEASE_0_8) {
-                    LaneChoice::AllRetries(take(lanes))
-                } else {
-                    LaneChoice::Retries(take(lanes))
-                };
-                ControlOp::ReceiveFair(*receive, *grant, take(worker), lanes)
-            }
-            other => {
-                let Some((receive, grant, worker)) = receive_parts(other) else {
-                    return;
-                };
-                ControlOp::ReceiveFair(*receive, grant, worker, LaneChoice::IN_TURN)
-            }
-        };
-        *operation = Operation::Control(fair);
     }
 
     /// How many messages to take from which lane, after those that unapplied receives will take.
@@ -118,21 +85,4 @@ impl Running {
         }
         Some(counts)
     }
-}
-
-/// The parts of any receive that a gateway asks for.
-pub(super) fn receive_parts(operation: &mut Operation) -> Option<(&mut Receive, Option<Grant>, Recipient)> {
-    Some(match operation {
-        Operation::Receive(receive) => (receive, None, Recipient::default()),
-        Operation::Control(ControlOp::Receive(receive, grant)) => {
-            (receive, Some(*grant), Recipient::default())
-        }
-        Operation::Control(ControlOp::ReceiveBy(receive, grant, name)) => {
-            (receive, *grant, Recipient::named(name.clone()))
-        }
-        Operation::Control(ControlOp::ReceiveFor(receive, grant, worker)) => {
-            (receive, *grant, worker.clone())
-        }
-        _ => return None,
-    })
 }

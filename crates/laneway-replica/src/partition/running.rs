@@ -9,11 +9,10 @@ use bytes::Bytes;
 use laneway_core::command::{Ack, AckItem, Bundle, Command, NackContext, Seek, SeekTo};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::HistoryCommand;
 use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::journal::Position;
-use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::messages::MessageCommand;
 use laneway_core::partition::{LaneSizes, PartitionMachine};
 use laneway_core::reply::Reply;
 use laneway_core::time::Stamps;
@@ -238,22 +237,10 @@ impl Running {
 
     /// Whether the command leases messages while failure histories are allowed but not yet switched on.
     fn is_first_delivery(&self, command: &Command) -> bool {
-        let leases = matches!(
-            command,
-            Command::Claim(_)
-                | Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Receive(_)
-                        | Operation::Control(
-                            ControlOp::Receive(..)
-                                | ControlOp::ReceiveBy(..)
-                                | ControlOp::ReceiveFor(..)
-                                | ControlOp::ReceiveOldest(..)
-                                | ControlOp::ReceiveRetries(..)
-                                | ControlOp::ReceiveFair(..)
-                        ),
-                    ..
-                })
-        );
+        let leases = match command {
+            Command::Messages(MessageCommand::Queue { operation, .. }) => operation.is_receive(),
+            other => matches!(other, Command::Claim(_)),
+        };
         leases && !self.machine.keeps_histories() && self.context.level.allows(FeatureLevel::RELEASE_0_4)
     }
 

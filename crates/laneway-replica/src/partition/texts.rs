@@ -4,9 +4,9 @@
 
 use laneway_core::command::{Ack, Command, Nack, NackContext};
 use laneway_core::controls::ControlCommand;
-use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::SettlePart;
 use laneway_core::internal::{Intervention, LaneAction};
-use laneway_core::messages::{MessageCommand, Operation, SettleAction};
+use laneway_core::messages::{MessageCommand, SettleAction};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Ask;
@@ -43,20 +43,32 @@ impl LongText<'_> {
 }
 
 impl Running {
-    /// Charges memory for the request's long texts, or shortens them if memory is short.
+    /// Charges memory for the request's long texts, or shortens them if memory is short. It then also leaves
+    /// out the class and stack trace of each error.
     pub(super) fn admit_texts(&self, ask: &mut Ask) -> Option<MemoryCharge> {
+        let details = settle_parts(ask).map_or(0, |parts| parts.iter().map(SettlePart::text_bytes).sum());
         let mut texts = LongTexts::default();
         texts.add_ask(ask);
-        if texts.0.is_empty() {
+        let bytes = details as u64 + texts.0.iter().map(LongText::bytes).sum::<u64>();
+        if bytes == 0 {
             return None;
         }
-        let bytes = texts.0.iter().map(LongText::bytes).sum();
         let charge = self.driver.admit_optional(bytes);
         if charge.is_none() {
             texts.0.into_iter().for_each(LongText::shorten);
+            if let Some(parts) = settle_parts(ask) {
+                parts.retain(|part| !matches!(part, SettlePart::Details(..)));
+            }
         }
         charge
     }
+}
+
+fn settle_parts(ask: &mut Ask) -> Option<&mut Vec<SettlePart>> {
+    let Ask::Command(Command::Messages(MessageCommand::Queue { operation, .. }), _) = ask else {
+        return None;
+    };
+    operation.settle_parts_mut()
 }
 
 /// A transaction id as a dead letter stores it while memory is short. The hash keeps different ids apart.
@@ -98,17 +110,9 @@ impl<'a> LongTexts<'a> {
                 self.add_ack(ack);
                 self.add_context(context);
             }
-            Command::Messages(MessageCommand::Queue {
-                operation:
-                    Operation::Settle(settle)
-                    | Operation::Control(
-                        ControlOp::Report(settle, _)
-                        | ControlOp::SettleExpired(settle)
-                        | ControlOp::GiveBack(settle, _),
-                    ),
-                ..
-            }) => {
-                for (_, action) in &mut settle.receipts {
+            Command::Messages(MessageCommand::Queue { operation, .. }) => {
+                let settle = operation.as_settle_mut().into_iter();
+                for (_, action) in settle.flat_map(|settle| &mut settle.receipts) {
                     if let SettleAction::Nack { error, .. } = action {
                         self.add_error(error.as_mut());
                     }

@@ -379,10 +379,14 @@ fn describe_log(log: &JobLog) -> String {
             table.whole_row([attempt, at, text.replace('\t', "    ")]);
         }
     }
-    match log.dropped {
-        0 => format!("\n{table}"),
-        dropped => format!("\nOlder lines that were dropped from the log: {dropped}\n{table}"),
+    let mut text = String::from("\n");
+    if log.dropped > 0 {
+        text += &format!("Older lines that were dropped from the log: {}\n", log.dropped);
     }
+    if log.incomplete {
+        text += "The log is incomplete, because a node lacked the memory or the disk for some lines.\n";
+    }
+    format!("{text}{table}")
 }
 
 fn describe_workflow(workflow: &Workflow) -> String {

@@ -12,6 +12,7 @@ mod lockstep;
 mod moves;
 mod order;
 mod parking;
+mod parts;
 mod records;
 mod sleep;
 mod starts;
@@ -213,7 +214,7 @@ impl MessageModel {
         });
         for message in &mut self.messages {
             if message.queue == queue.queue_id()
-                && old.settings.dead_letter != queue.settings.dead_letter
+                && delivery::policy(old) != delivery::policy(&queue)
                 && message.state == DeliveryState::Exhausted
                 && !message.is_spent(&queue, JobRetry::default())
             {

@@ -145,6 +145,11 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             Operation::Control(ControlOp::StoreLogs(logs)) => {
                 logs.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
+            Operation::Control(ControlOp::SettleWith(settlement)) => {
+                let settled = settlement.settle.receipts.iter().map(|(receipt, _)| *receipt);
+                let in_parts = settlement.parts.iter().filter_map(|part| part.receipt());
+                settled.chain(in_parts).map(|it| of_receipt(&it)).collect()
+            }
             Operation::Control(ControlOp::Wake(id, _)) => vec![id.slot()],
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),

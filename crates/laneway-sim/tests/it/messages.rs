@@ -2,6 +2,7 @@
 
 mod generator;
 mod jobs;
+mod parts;
 mod sleep;
 mod transactions;
 mod workflows;
@@ -203,6 +204,8 @@ fn sleeping_jobs_match_the_model() {
         "job asleep and woken",
         "job with two signals",
         "job dormant with a log",
+        "job dormant with a gap in its log",
+        "job dead at a binding limit",
         "purged a part",
     ];
     run(Scope::Sleeps, &wanted);

@@ -258,8 +258,10 @@ fn spec() -> JobSpec {
         retry: JobRetry {
             attempts_max: Some(43),
             backoff: Some(RetryPolicy::default()),
+            is_binding: false,
         },
         is_truncated: true,
+        log_gap: None,
         group: None,
     }
 }

@@ -18,6 +18,7 @@ mod golden_parking;
 mod golden_recovery;
 mod golden_registry;
 mod golden_replay;
+mod golden_settlements;
 mod golden_split;
 mod golden_state;
 mod golden_transaction;

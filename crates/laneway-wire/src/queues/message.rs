@@ -171,6 +171,12 @@ pub struct WorkerHints {
     /// Every node accepts a job's `log`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_logs: bool,
+    /// Every node accepts a nack's `reason` and a release's `interrupted`. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_reasons: bool,
+    /// Every node has the route `/watch`. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_watch: bool,
 }
 
 /// One delivery of a message.

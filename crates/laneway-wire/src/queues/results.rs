@@ -87,6 +87,10 @@ pub struct ReceivedJob {
     /// The job's own limit, which the broker enforces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
+    /// Whether no limit ends the job, so that `/dead-letter` is only a nack. Absent if false, and unless the
+    /// request has the header `x-laneway-want-hints`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_retrying: bool,
     /// Whether the job has its own `backoff`, which applies to a nack without `delay`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_backoff: bool,
@@ -94,8 +98,8 @@ pub struct ReceivedJob {
     /// receive had the header `x-laneway-confirms-start: 1`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirm_start: bool,
-    /// How many earlier receives failed with an error that begins with `unknown job "`, as its timeline
-    /// shows. A worker adds them to a limit that only it knows. Absent if there were none.
+    /// How many earlier receives failed with the reason `unknownJob`, as its timeline shows.
+    /// A worker adds them to a limit that only it knows. Absent if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unstarted: Option<u32>,
     /// How many of its latest attempts in a row ended because their lease expired, up to 4. Such a job may be

@@ -11,6 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::{DeliveryLog, ErrorDetail};
 use crate::input;
 
+words! {
+    /// `error` is a failure of the handler. With `unknownJob`, the worker has no function for the job's name.
+    #[non_exhaustive]
+    NackReason { Error = "error", UnknownJob = "unknownJob" }
+}
+
 /// Body of an ack, a release or a start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -52,6 +58,10 @@ pub struct Release {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub delay: Option<u32>,
+    /// Whether the job had started, so that its timeline keeps the run. Default false. It is ignored below
+    /// feature level 9.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub interrupted: bool,
     /// What the job has logged in this delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<DeliveryLog>,
@@ -109,6 +119,9 @@ pub struct DetailedNack {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error: Option<String>,
+    /// Why it failed. Default: `unknownJob` if `error` begins with `unknown job "`, and otherwise `error`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<NackReason>,
     /// The error's class or type. 256 bytes are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
@@ -174,6 +187,29 @@ pub struct VisibilityChange {
     /// Seconds from now; 0 makes the message visible. At most 12 hours after the receive.
     #[serde(deserialize_with = "super::required_seconds")]
     pub visibility_timeout: u32,
+}
+
+/// Body of a request that waits for the end of deliveries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WatchRequest {
+    /// 1 to 100 receipts of running jobs.
+    #[serde(deserialize_with = "receipts")]
+    pub receipts: Vec<String>,
+    /// How many seconds to wait, 1 to 60. Default 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub wait_time: Option<u32>,
+}
+
+/// Response to a watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct WatchResponse {
+    /// Receipts whose deliveries seem to have ended, as by a cancel. Renew them now to learn whether and why
+    /// they have. It is empty if the time has passed.
+    pub ended: Vec<String>,
 }
 
 /// Response to an ack, nack, release or visibility change.

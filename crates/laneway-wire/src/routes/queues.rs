@@ -9,7 +9,8 @@ use crate::queues::{
     GroupSettings, JobAckRequest, JobBatch, JobBatchResponse, JobReceiveRequest, PeekedJobPage,
     ProgressRequest, PurgeResponse, QueueGroupPage, QueueInfo, QueueInfoPage, QueueSettings, ReceiptsRequest,
     RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled, SettleResponse, SleepRequest,
-    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
+    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, WatchRequest,
+    WatchResponse,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -89,6 +90,8 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Put running jobs to sleep, without using an attempt").body::<SleepRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/visibility" => queues::settle::visibility, Settle, "settle",
         doc("Change visibility timeouts, and report the progress of jobs").body::<ProgressRequest>().json::<SettleResponse>();
+    post "/v1/queues/{id}/watch" => queues::settle::watch, Settle, "watch",
+        doc("Wait until one of these running jobs is cancelled").body::<WatchRequest>().json::<WatchResponse>();
 
     post "/v1/queues/{id}/redrives" => queues::redrive::start, RedrivesStart, "redrive",
         doc("Start moving messages out of a dead-letter queue").body::<RedriveOptions>().created::<RedriveDetails>();

@@ -66,7 +66,16 @@ async fn finish_job(node: &Node) {
         receipts: vec![(received.receipt.to_string(), SettleAction::Ack)],
         lenient: false,
     };
-    let acked = api.report(&queue, ack, vec![Some("result".into())], None).await;
+    let acked = api
+        .settle_with(
+            &queue,
+            ack,
+            vec![laneway_node::internal::jobs::Extras::of_value(Some(
+                "result".into(),
+            ))],
+            None,
+        )
+        .await;
     assert!(acked.unwrap()[0].is_ok());
 }
 

@@ -21,6 +21,11 @@ impl CatalogMachine {
             new.settings.set_flag(flag, queue.has(flag));
             let defaults = Settings {
                 metadata: queue.usage_metadata(),
+                dead_letter: queue
+                    .settings
+                    .dead_letter
+                    .clone()
+                    .filter(DeadLetterPolicy::is_implicit),
                 ..Settings::default()
             };
             let base = if new.compare_given_only {
@@ -147,7 +152,7 @@ impl MessageCatalog {
             paused: patch.paused.unwrap_or(base.paused),
             dead_letter: match &patch.dead_letter {
                 None => base.dead_letter.clone(),
-                Some(None) => None,
+                Some(None) => base.dead_letter.clone().filter(DeadLetterPolicy::is_implicit),
                 Some(Some((target, receives_max))) => Some(self.policy(queue, target, *receives_max)?),
             },
             retry: patch.retry.unwrap_or(base.retry),
@@ -205,7 +210,7 @@ impl MessageCatalog {
         })
     }
 
-    fn check_dead_letter_queue(&self, source: &Queue, target: &Queue) -> Result<(), AdminError> {
+    pub(super) fn check_dead_letter_queue(&self, source: &Queue, target: &Queue) -> Result<(), AdminError> {
         check_move(source, target)?;
         let next = |queue: &Queue| queue.settings.dead_letter.as_ref().map(|policy| policy.queue);
         let mut chain = std::iter::successors(next(target), |id| next(self.queue(id.queue_id())?));

@@ -1,12 +1,14 @@
 //! What feature level 5 adds to a job: its name, arguments, own retries and attempts.
 
+use std::num::NonZeroU32;
+
 use serde::{Deserialize, Serialize};
 
-use super::JobId;
+use super::{JobId, JobRetry, UNKNOWN_JOB};
 use crate::command::Block;
 use crate::ids::{Offset, QueueId};
 use crate::messages::stored_group::StoredSpec;
-use crate::messages::{Position, Receipt, RetryPolicy, Settings};
+use crate::messages::{Position, Receipt};
 use crate::time::WallTime;
 
 /// Attempts that a record remembers.
@@ -87,7 +89,8 @@ pub struct NewLog {
     pub block: Block,
 }
 
-/// What the sender says about a job.
+/// What the sender says about a job, and its later fields. Every send, row, pack and response to a peer
+/// carries it, so a new field needs only a variant of `JobPart`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredSpec", into = "StoredSpec")]
 pub struct JobSpec {
@@ -99,25 +102,18 @@ pub struct JobSpec {
     pub is_truncated: bool,
     /// Its tenant. Needs feature level 8.
     pub group: Option<Box<str>>,
+    /// Needs feature level 9.
+    pub log_gap: Option<LogGap>,
 }
 
-/// A job's own retry settings, each of which replaces the queue's.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct JobRetry {
-    pub attempts_max: Option<u32>,
-    pub backoff: Option<RetryPolicy>,
-}
+/// Names the first delivery of a job whose log is incomplete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LogGap(NonZeroU32);
 
-impl JobRetry {
-    /// Without a dead-letter queue a job keeps retrying, because it would otherwise be lost.
-    pub(crate) fn is_exhausted(self, queue: &Settings, receive_count: u32) -> bool {
-        let policy = queue.dead_letter.as_ref();
-        policy.is_some_and(|policy| receive_count >= self.attempts_max.unwrap_or(policy.receives_max))
-    }
-
-    pub(crate) fn delay_after(self, queue: &Settings, receive_count: u32) -> u32 {
-        let policy = self.backoff.or(queue.retry);
-        policy.map_or(0, |policy| policy.delay_after(receive_count))
+impl LogGap {
+    pub fn of(receipt: Receipt) -> Self {
+        let random = u32::try_from(receipt.nonce >> 32).expect("the upper half fits");
+        Self(NonZeroU32::MIN | random)
     }
 }
 
@@ -144,6 +140,11 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// A released run used no attempt, so the next one has its number.
+    pub fn is_released(&self) -> bool {
+        matches!(self.end, Some((_, AttemptEnd::Released)))
+    }
+
     /// `None` while it runs.
     pub fn duration_us(&self) -> Option<u64> {
         let (ended, _) = self.end.as_ref()?;
@@ -158,6 +159,24 @@ pub enum AttemptEnd {
     LeaseExpired,
     /// The job ended otherwise meanwhile.
     Interrupted,
+    /// Its worker stopped, and gave the attempt back. Needs feature level 9, like the following one.
+    Released,
+    /// A failure whose error does not tell truly whether the worker knew the job.
+    FailedWith {
+        is_unknown: bool,
+        error: Option<Box<str>>,
+    },
+}
+
+impl AttemptEnd {
+    /// Whether the worker had no function for the job.
+    pub fn is_unknown(&self) -> bool {
+        match self {
+            Self::Failed(error) => error.as_ref().is_some_and(|error| error.starts_with(UNKNOWN_JOB)),
+            Self::FailedWith { is_unknown, .. } => *is_unknown,
+            Self::Succeeded | Self::LeaseExpired | Self::Interrupted | Self::Released => false,
+        }
+    }
 }
 
 /// The start of `text` that fits into `bytes_max`.

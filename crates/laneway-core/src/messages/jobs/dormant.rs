@@ -11,7 +11,7 @@ use crate::column::Column;
 use crate::ids::{MessageId, Offset, QueueId};
 use crate::memory::{content_bytes, count};
 use crate::messages::Position;
-use crate::messages::stored_group::FlagAndGroup;
+use crate::messages::stored_group::Extended;
 use crate::time::WallTime;
 
 /// A *span* is so many consecutive offsets of a lane, whose jobs share a pack. Its first position names it.
@@ -99,7 +99,7 @@ struct Template {
     retry: JobRetry,
     start: JobStart,
     is_chosen: bool,
-    is_truncated_and_group: FlagAndGroup,
+    is_truncated: Extended,
 }
 
 /// Jobs of one span in the order of their offsets. Methods name a job by its index, `at`.
@@ -242,17 +242,12 @@ impl DormantPack {
         let wide = |high, low| u128::from(get(high)) << 64 | u128::from(get(low));
         let half = |bits: u64| u32::try_from(bits & u64::from(u32::MAX)).expect("masked to 32 bits");
         let sent = get(Field::Time).wrapping_sub(get(Field::SentBeforeTime));
-        let FlagAndGroup(is_truncated, group) = template.is_truncated_and_group.clone();
+        let chosen_id = template
+            .is_chosen
+            .then(|| wide(Field::ChosenHigh, Field::ChosenLow));
+        let extended = template.is_truncated.clone();
         let details = JobDetails {
-            spec: JobSpec {
-                name: template.name.clone(),
-                chosen_id: template
-                    .is_chosen
-                    .then(|| wide(Field::ChosenHigh, Field::ChosenLow)),
-                retry: template.retry,
-                is_truncated,
-                group,
-            },
+            spec: extended.into_spec(template.name.clone(), chosen_id, template.retry),
             arguments: self
                 .frame(Field::Arguments, at)
                 .expect("a sound pack has all arguments"),
@@ -433,7 +428,7 @@ impl DormantPack {
             retry: spec.retry,
             start: record.start,
             is_chosen: spec.chosen_id.is_some(),
-            is_truncated_and_group: FlagAndGroup(spec.is_truncated, spec.group.clone()),
+            is_truncated: Extended::of(spec),
         };
         let known = self.templates.iter().position(|it| *it == template);
         known.unwrap_or_else(|| {

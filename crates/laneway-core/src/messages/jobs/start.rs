@@ -124,18 +124,13 @@ impl JobStart {
 impl JobRetry {
     /// How often an unknown job gets its attempt back. A queue's limit stands if it allows any retry.
     pub(crate) fn unknown_returns_max(self, queue: &Settings) -> u32 {
-        let Some(policy) = &queue.dead_letter else {
-            return 0;
-        };
-        let by_queue = (policy.receives_max == 1).then_some(1);
-        self.attempts_max
-            .or(by_queue)
-            .map_or(0, |limit| UNKNOWN_DELIVERIES.saturating_sub(limit))
+        let limit = self.limit(queue);
+        let limit = limit.filter(|limit| self.attempts_max.is_some() || *limit == 1);
+        limit.map_or(0, |limit| UNKNOWN_DELIVERIES.saturating_sub(limit))
     }
 
     /// A job's own limit counts even without a dead-letter queue, so that a worker can enforce it there.
     fn is_last_attempt(self, queue: &Settings, receive_count: u32) -> bool {
-        let by_queue = queue.dead_letter.as_ref().map(|policy| policy.receives_max);
-        self.attempts_max.or(by_queue) == Some(receive_count)
+        self.attempts_max.or_else(|| self.limit(queue)) == Some(receive_count)
     }
 }

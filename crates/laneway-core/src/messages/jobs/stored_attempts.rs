@@ -92,6 +92,6 @@ impl JobRecord {
     pub(crate) fn last_attempt_number(&self) -> u32 {
         let stored = self.stored_attempts.as_ref().map_or(0, |it| it.last_number);
         let last = self.details.as_ref().and_then(|it| it.attempts.last());
-        last.map_or(stored, |last| last.number)
+        last.map_or(stored, |last| last.number - u32::from(last.is_released()))
     }
 }

@@ -16,13 +16,12 @@ mod supersede;
 
 use std::ops::{Range, RangeInclusive};
 
-use super::order::Order;
-use super::receive::Choice;
 use super::{Engine, MessageTables};
 use crate::ids::{Offset, QueueId, Slot};
 use crate::messages::controls::{ControlOp, ControlState, Controls, Grant, NOT_DUE, SCHEDULED, SlotKey};
-use crate::messages::jobs::Recipient;
-use crate::messages::{MessageKey, MessageReply, Position, Queue, Rejection};
+use crate::messages::forms::{receive_op, settle_op};
+use crate::messages::settlement::Settlement;
+use crate::messages::{MessageKey, MessageReply, Operation, Position, Queue, Rejection};
 
 impl Engine<'_> {
     pub(super) fn run_control(
@@ -41,31 +40,11 @@ impl Engine<'_> {
                     .send_controlled(queue, send, &items, &keeps)
                     .map(MessageReply::Sent);
             }
-            ControlOp::Report(settle, values) => return Ok(self.report(queue, &settle, &values)),
-            ControlOp::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
-            ControlOp::Receive(receive, grant) => {
-                let worker = Recipient::default();
-                return self.run_control(queue, ControlOp::ReceiveFor(receive, Some(grant), worker));
+            stored @ settle_op!(_) => {
+                let settlement = Settlement::from_stored(stored).expect("it is a settle");
+                return Ok(self.apply_settlement(queue, settlement));
             }
-            ControlOp::ReceiveBy(receive, grant, name) => {
-                let worker = Recipient::named(name);
-                return self.run_control(queue, ControlOp::ReceiveFor(receive, grant, worker));
-            }
-            ControlOp::ReceiveFor(receive, grant, worker) => {
-                return self.receive(queue, receive, grant, &worker, Choice::IN_TURN);
-            }
-            ControlOp::ReceiveOldest(receive, grant, worker, oldest) => {
-                let choice = Choice::Oldest(&oldest, Order::RecordsFirst);
-                return self.receive(queue, receive, grant, &worker, choice);
-            }
-            ControlOp::ReceiveRetries(receive, grant, worker, lanes) => {
-                let choice = Choice::Retries(&lanes, Order::RecordsFirst);
-                return self.receive(queue, receive, grant, &worker, choice);
-            }
-            ControlOp::ReceiveFair(receive, grant, worker, mut lanes) => {
-                let choice = Choice::fair(self.tables, &mut lanes);
-                return self.receive(queue, receive, grant, &worker, choice);
-            }
+            stored @ receive_op!() => return self.receive(queue, Operation::Control(stored)),
             ControlOp::Start(receipts) => return Ok(self.confirm_starts(queue, &receipts)),
             ControlOp::Requeue(copies) => {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));
@@ -85,7 +64,6 @@ impl Engine<'_> {
             ControlOp::StoreLogs(logs) => return Ok(self.store_logs(queue, &logs)),
             ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
             ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),
-            ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, settle, which)),
             ControlOp::RestoreJobs(jobs) => jobs.iter().for_each(|job| self.restore_job(queue, job)),
             ControlOp::Fence(token) => {
                 let state = self.control_state_mut(queue);

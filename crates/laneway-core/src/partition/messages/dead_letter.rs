@@ -7,7 +7,9 @@ use super::index::pages_of;
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::QueueId;
 use crate::messages::jobs::JobEnd;
-use crate::messages::{DeadLetterCopy, DeliveryState, LaneName, Position, Rejection, TRACKED_MESSAGES_MAX};
+use crate::messages::{
+    DeadLetterCopy, DeliveryState, LaneName, Position, Queue, Rejection, TRACKED_MESSAGES_MAX,
+};
 
 impl MessageTables {
     /// The queue's dead-letter queue, if it exists and has room.
@@ -15,6 +17,22 @@ impl MessageTables {
         let target = self.queue(queue)?.settings.dead_letter.as_ref()?.queue.queue_id();
         (self.queues.contains_key(&target) && self.limited_records(target) < TRACKED_MESSAGES_MAX)
             .then_some(target)
+    }
+
+    /// Whether jobs have failed at their own limit, and the queue has no dead-letter queue to keep them.
+    #[doc(hidden)]
+    pub fn needs_dead_letter_queue(&self, queue: &Queue) -> bool {
+        let target = queue.settings.dead_letter.as_ref();
+        !self.index.queues[&queue.queue_id()].movable.is_empty()
+            && target
+                .is_none_or(|policy| policy.is_implicit() && self.queue(policy.queue.queue_id()).is_none())
+    }
+
+    /// Whether an exhausted message has attempts left, so that its worker or its expiry has ended it.
+    #[doc(hidden)]
+    pub fn has_attempts_left(&self, queue: &Queue, message: MessageView<'_>) -> bool {
+        let own = self.own_retry(queue.queue_id(), message.position);
+        !own.is_exhausted(&queue.settings, message.receive_count())
     }
 
     pub fn has_dead_letters_due(&self, queue: QueueId) -> bool {

@@ -6,6 +6,7 @@ use super::MessageTables;
 use crate::ids::{LaneId, QueueId};
 use crate::memory::{Growth, ROW_BYTES, RowKind, Stage, WeighedKey, Weight, content_bytes, count, row_bytes};
 use crate::messages::controls::{ControlItem, ControlOp};
+use crate::messages::forms::{receive_op, settle_op};
 use crate::messages::jobs::{
     ATTEMPTS_KEPT, DormantPack, JobDetails, JobEnd, JobRecord, Keep, PACKED_JOB_BYTES,
 };
@@ -327,14 +328,9 @@ impl MessageCommand {
             | Operation::FinishBatch(_)
             | Operation::Transfer(_)
             | Operation::Control(
-                ControlOp::Receive(..)
-                | ControlOp::ReceiveBy(..)
-                | ControlOp::ReceiveFor(..)
-                | ControlOp::ReceiveOldest(..)
-                | ControlOp::ReceiveRetries(..)
-                | ControlOp::ReceiveFair(..)
+                receive_op!()
                 | ControlOp::Start(_)
-                | ControlOp::GiveBack(..)
+                | settle_op!(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Requeue(_)
                 | ControlOp::Cancel(_)
@@ -344,8 +340,6 @@ impl MessageCommand {
                 | ControlOp::StoreLogs(_)
                 | ControlOp::PurgeWaiting(_)
                 | ControlOp::PurgeGroup(..)
-                | ControlOp::Report(..)
-                | ControlOp::SettleExpired(_)
                 | ControlOp::Retention(_)
                 | ControlOp::Import(..)
                 | ControlOp::Transfer(..)

@@ -139,7 +139,11 @@ impl Engine<'_> {
     /// Gives a FIFO group's received messages fresh retries. Those behind the head failed only because they
     /// came in its batch.
     pub(super) fn reset_receives(&mut self, lane: LaneId) {
-        let batch = self.tables.messages_from(Position::start_of(lane));
+        self.reset_receives_from(Position::start_of(lane));
+    }
+
+    pub(super) fn reset_receives_from(&mut self, first: Position) {
+        let batch = self.tables.messages_from(first);
         let received = batch
             .take(BATCH_MESSAGES_MAX as usize)
             // An expired message can be exhausted without a receive.

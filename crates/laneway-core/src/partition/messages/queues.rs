@@ -48,7 +48,7 @@ impl Engine<'_> {
         if old.parks() != queue.parks() {
             self.switch_parking(&queue);
         }
-        if old.settings.dead_letter != queue.settings.dead_letter {
+        if old.settings.dead_letter_policy() != queue.settings.dead_letter_policy() {
             self.revive_exhausted(&queue);
         }
         self.notify(id);

@@ -6,11 +6,11 @@ use super::index::ready_rank;
 use super::order::Order;
 use super::{Engine, MessageTables, plus_seconds};
 use crate::ids::{LaneId, QueueId};
-use crate::messages::controls::{Grant, LaneChoice};
-use crate::messages::jobs::Recipient;
+use crate::messages::controls::LaneChoice;
+use crate::messages::forms::ReceivePlan;
 use crate::messages::{
-    BATCH_MESSAGES_MAX, DeliveryState, Leased, MessageReply, NONCE_INDEX_MASK, Position, Queue, Receipt,
-    Receive, Received, Rejection, TRACKED_MESSAGES_MAX,
+    BATCH_MESSAGES_MAX, DeliveryState, Leased, MessageReply, NONCE_INDEX_MASK, Operation, Position, Queue,
+    Receipt, Received, Rejection, TRACKED_MESSAGES_MAX,
 };
 use crate::time::{LeaseTime, WallTime};
 
@@ -29,15 +29,14 @@ pub(super) enum Choice<'a> {
 }
 
 impl<'a> Choice<'a> {
-    pub(super) const IN_TURN: Self = Self::Oldest(&[], Order::RecordsFirst);
-
-    pub(super) fn fair(tables: &MessageTables, lanes: &'a mut LaneChoice) -> Self {
-        if let LaneChoice::Retries(lanes) | LaneChoice::AllRetries(lanes) = lanes {
+    fn new(tables: &MessageTables, lanes: &'a mut LaneChoice, is_fair: bool) -> Self {
+        if is_fair && let LaneChoice::Retries(lanes) | LaneChoice::AllRetries(lanes) = lanes {
             lanes.sort_by_cached_key(|lane| tables.live_lane(*lane).and_then(ready_rank));
         }
+        let order = if is_fair { Order::Fair } else { Order::RecordsFirst };
         match lanes {
-            LaneChoice::Oldest(lanes) => Self::Oldest(lanes, Order::Fair),
-            LaneChoice::Retries(lanes) => Self::Retries(lanes, Order::Fair),
+            LaneChoice::Oldest(lanes) => Self::Oldest(lanes, order),
+            LaneChoice::Retries(lanes) => Self::Retries(lanes, order),
             LaneChoice::AllRetries(lanes) => Self::AllRetries(lanes),
         }
     }
@@ -87,14 +86,10 @@ impl<'a> Choice<'a> {
 }
 
 impl Engine<'_> {
-    pub(super) fn receive(
-        &mut self,
-        id: QueueId,
-        receive: Receive,
-        grant: Option<Grant>,
-        worker: &Recipient,
-        mut choice: Choice<'_>,
-    ) -> Result<MessageReply, Rejection> {
+    pub(super) fn receive(&mut self, id: QueueId, stored: Operation) -> Result<MessageReply, Rejection> {
+        let mut plan = ReceivePlan::from_stored(stored).expect("the caller matched a receive");
+        let (receive, grant, worker) = (plan.receive, plan.grant, &plan.worker);
+        let mut choice = Choice::new(self.tables, &mut plan.lanes, plan.is_fair);
         let queue = Arc::clone(&self.tables.queues[&id].queue);
         self.tables.check_grant(&queue, grant)?;
         let settings = &queue.settings;

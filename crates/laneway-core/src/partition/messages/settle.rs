@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::edit::search;
 use super::expiring::Unpadded;
-use super::{Engine, plus_seconds};
+use super::{Engine, MessageTables, plus_seconds};
 use crate::history::HistoryKey;
 use crate::ids::QueueId;
 use crate::messages::jobs::JobRetry;
@@ -19,6 +19,21 @@ type SettleResult = Result<(), ReceiptError>;
 
 /// What decides about a message's retries.
 type Rules<'a> = (JobRetry, &'a Settings);
+
+impl MessageTables {
+    /// Whether the receipt is that of a delivery in flight.
+    #[doc(hidden)]
+    pub fn check_receipt(&self, queue: QueueId, receipt: Receipt, now: LeaseTime) -> SettleResult {
+        let message = self
+            .message_at(queue, receipt.position)
+            .ok_or(ReceiptError::Gone)?;
+        if message.receipt() != receipt {
+            return Err(ReceiptError::Superseded);
+        }
+        let is_live = matches!(message.state(), DeliveryState::InFlight(until) if now < until);
+        is_live.then_some(()).ok_or(ReceiptError::Expired)
+    }
+}
 
 impl Engine<'_> {
     pub(super) fn settle(&mut self, id: QueueId, settle: &Settle) -> MessageReply {

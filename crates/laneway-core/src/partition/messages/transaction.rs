@@ -13,6 +13,7 @@ use super::{Engine, MessageTables, ROUND_JOBS_MAX};
 use crate::command::FinishBundle;
 use crate::ids::{BundleId, LaneId, QueueId};
 use crate::messages::controls::ControlOp;
+use crate::messages::forms::settle_op;
 use crate::messages::jobs::JobEnd;
 use crate::messages::{
     DeliveryState, MessageCommand, Operation, Position, Receipt, ReceiptError, Rejection, Sent, Settle,
@@ -116,12 +117,7 @@ impl PartitionMachine {
         let is_held = |position| self.messages().is_prepared(*queue, position);
         match operation {
             _ if self.tables.state.messages.is_empty() => false,
-            Operation::Settle(settle)
-            | Operation::Control(
-                ControlOp::Report(settle, _)
-                | ControlOp::SettleExpired(settle)
-                | ControlOp::GiveBack(settle, _),
-            ) => settle
+            Operation::Settle(settle) | Operation::Control(settle_op!(settle)) => settle
                 .receipts
                 .iter()
                 .any(|(receipt, _)| is_held(receipt.position)),
@@ -215,13 +211,7 @@ impl Engine<'_> {
     /// Unlike a plain ack, a repeated one fails. Otherwise the rest of its transaction would be applied
     /// twice.
     pub(super) fn check_receipt(&self, queue: QueueId, receipt: Receipt) -> Result<(), ReceiptError> {
-        let message = self.tables.message_at(queue, receipt.position);
-        let message = message.ok_or(ReceiptError::Gone)?;
-        if message.receipt() != receipt {
-            return Err(ReceiptError::Superseded);
-        }
-        let is_live = matches!(message.state(), DeliveryState::InFlight(until) if self.now.lease < until);
-        is_live.then_some(()).ok_or(ReceiptError::Expired)
+        self.tables.check_receipt(queue, receipt, self.now.lease)
     }
 
     fn commit_part(

@@ -92,7 +92,7 @@ fn classify(method: &str, path: &str) -> Option<(RequestKind, Option<String>)> {
         ("POST", ["api", "v1", "fetch"])
         | ("GET", ["api", "v1", "kv" | "timers", ..] | ["v1", "jobs" | "workflows", _, ..])
         | ("GET", ["v1", "queues", _, "unique-job"])
-        | ("POST", ["api", "v1", "kv", "wait"]) => (Read, None),
+        | ("POST", ["api", "v1", "kv", "wait"] | ["v1", "queues", _, "watch"]) => (Read, None),
         ("POST" | "PUT" | "DELETE", ["api", "v1", "kv" | "locks" | "timers" | "lease", ..])
         | ("POST", ["streams", "v1", ..] | ["v1", "jobs", _, "cancel" | "wake"]) => (Write, None),
         _ => return None,

@@ -49,7 +49,7 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         let body = match path.rsplit('/').next().unwrap() {
             "messages" if operation.method == "post" => batch.clone(),
             "jobs" => json!({"name": "n"}),
-            "start" | "ack" | "nack" | "release" | "dead-letter" => json!({"receipts": ["r"]}),
+            "start" | "ack" | "nack" | "release" | "dead-letter" | "watch" => json!({"receipts": ["r"]}),
             _ if path.contains("/groups/") => json!({"groupId": "g"}),
             "sleep" => json!({"receipts": [{"receipt": "r", "delay": 1}]}),
             "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),

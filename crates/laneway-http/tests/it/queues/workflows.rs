@@ -6,6 +6,7 @@ mod history;
 mod log;
 mod named;
 mod operations;
+mod outcomes;
 mod prefetch;
 mod send;
 mod sleep;

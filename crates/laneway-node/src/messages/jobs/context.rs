@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry, UNKNOWN_JOB};
+use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry};
 use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::messages::Received;
 use laneway_raft::FeatureLevel;
@@ -209,7 +209,7 @@ impl Leader<'_> {
 fn count_unstarted(timeline: &[Attempt], receives: u32) -> u32 {
     let earlier = receives.saturating_sub(1);
     let (mut unstarted, mut was_unknown) = (earlier, false);
-    for (attempt, _) in timeline.iter().rev().skip(1).zip(0..earlier) {
+    for (attempt, _) in earlier_attempts(timeline).zip(0..earlier) {
         if is_unknown(attempt) {
             was_unknown = true;
         } else {
@@ -222,16 +222,18 @@ fn count_unstarted(timeline: &[Attempt], receives: u32) -> u32 {
 /// `timeline` ends with the running attempt. A worker that did not know the job does not clear it of
 /// suspicion.
 fn count_expiries(timeline: &[Attempt]) -> u32 {
-    let started = timeline
-        .iter()
-        .rev()
-        .skip(1)
-        .filter(|attempt| !is_unknown(attempt));
-    started
+    earlier_attempts(timeline)
+        .filter(|attempt| !is_unknown(attempt))
         .map_while(|attempt| matches!(attempt.end, Some((_, AttemptEnd::LeaseExpired))).then_some(1))
         .sum()
 }
 
+/// Newest first, without the running one and the runs that used no attempt.
+fn earlier_attempts(timeline: &[Attempt]) -> impl Iterator<Item = &Attempt> {
+    let earlier = timeline.iter().rev().skip(1);
+    earlier.filter(|attempt| !attempt.is_released())
+}
+
 fn is_unknown(attempt: &Attempt) -> bool {
-    matches!(&attempt.end, Some((_, AttemptEnd::Failed(Some(error)))) if error.starts_with(UNKNOWN_JOB))
+    attempt.end.as_ref().is_some_and(|(_, end)| end.is_unknown())
 }

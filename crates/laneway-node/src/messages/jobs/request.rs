@@ -42,6 +42,7 @@ impl Described {
                 retry: job.retry,
                 is_truncated: start.len() < body.len(),
                 group: group.map(Into::into),
+                log_gap: None,
             },
             arguments: seal(&marked)?.unwrap_or(marked),
         })
@@ -105,7 +106,10 @@ impl Messages {
         let group = message.group_id.as_deref().or(message.tenant.as_deref());
         let group =
             group.filter(|_| !queue.is_fifo() && self.router.feature_level() >= FeatureLevel::RELEASE_0_8);
-        Described::new(*job, group, &message.attributes, &message.body, |arguments| {
+        let mut job = *job;
+        job.retry.is_binding =
+            job.retry.attempts_max.is_some() && self.router.feature_level() >= FeatureLevel::RELEASE_0_9;
+        Described::new(job, group, &message.attributes, &message.body, |arguments| {
             self.keyring.seal_body(&queue.name, arguments, encrypts)
         })
     }

@@ -178,7 +178,7 @@ mod tests {
     fn dead_job_is_golden() {
         let retry = JobRetry {
             attempts_max: Some(3),
-            backoff: None,
+            ..JobRetry::default()
         };
         let job = DeadJob {
             id: JobId(7),

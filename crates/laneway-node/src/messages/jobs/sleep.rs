@@ -16,7 +16,10 @@ use crate::api::RequestError;
 use crate::budget;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
-use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, validate};
+use crate::messages::settle::parts::{Extras, Settling};
+use crate::messages::{
+    Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, SettleRequest, validate,
+};
 use crate::routing::{AtLeader, RetryDeadline, Route};
 
 type Results = Vec<Result<(), SettleError>>;
@@ -24,24 +27,37 @@ type Slept = Vec<Result<(), SleepError>>;
 
 impl Messages {
     /// Lets the job of each receipt sleep for so many seconds, and returns the results in request order. It
-    /// is safe to repeat.
+    /// is safe to repeat. `logs` is empty, or has an item for each receipt.
     #[doc(hidden)]
     pub fn sleep_jobs<'a>(
         &'a self,
         queue: &'a QueueRef,
         sleeps: &'a [(String, u32)],
+        mut logs: Vec<Extras>,
     ) -> BoxFuture<'a, Result<Results, Error>> {
         Box::pin(async move {
             validate::batch("receipts", sleeps.len())?;
             for (_, seconds) in sleeps {
                 self.check_due(Due::AfterSeconds(*seconds))?;
             }
-            self.on_queue(queue, move |queue| self.sleep_in(queue, sleeps))
+            if logs.iter().any(|it| it.log.is_some())
+                && !self.router.has_level(FeatureLevel::RELEASE_0_9).await?
+            {
+                let logs = logs.drain(..).filter_map(|it| it.log.map(Arc::unwrap_or_clone));
+                self.store_logs(queue, logs.collect()).await;
+            }
+            let logs = &logs[..];
+            self.on_queue(queue, move |queue| self.sleep_in(queue, sleeps, logs))
                 .await
         })
     }
 
-    async fn sleep_in(&self, queue: Arc<Queue>, sleeps: &[(String, u32)]) -> Result<Results, Error> {
+    async fn sleep_in(
+        &self,
+        queue: Arc<Queue>,
+        sleeps: &[(String, u32)],
+        logs: &[Extras],
+    ) -> Result<Results, Error> {
         match self.check_level_at(FeatureLevel::RELEASE_0_7, "a sleep").await {
             Err(error) if error.code == ErrorCode::InvalidRequest => {
                 return Ok(vec![Err(SettleError::Failed(error)); sleeps.len()]);
@@ -78,7 +94,13 @@ impl Messages {
                     sleeps: part.iter().map(|(at, it)| (*it, sleeps[*at].1)).collect(),
                     bytes_max: call_bytes.min(MOVE_BYTES_MAX),
                 };
-                calls.push(Box::pin(self.sleep_at(*route, request)));
+                let queue = &*queue;
+                calls.push(Box::pin(async move {
+                    if let Err(error) = self.log_before_sleep(queue, logs, *route, part).await? {
+                        return Some(Err(error));
+                    }
+                    self.sleep_at(*route, request).await
+                }));
             }
             let replies = join_all(calls).await;
             for (part, reply) in parts.into_values().zip(replies) {
@@ -100,6 +122,33 @@ impl Messages {
             }
         }
         Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
+    }
+
+    /// A sleep has a command of its own, so its logs travel in a settle without receipts.
+    async fn log_before_sleep(
+        &self,
+        queue: &Queue,
+        extras: &[Extras],
+        route: Route,
+        part: &[(usize, Receipt)],
+    ) -> Option<Result<(), Error>> {
+        if part
+            .iter()
+            .all(|(index, _)| extras.get(*index).is_none_or(|it| it.log.is_none()))
+        {
+            return Some(Ok(()));
+        }
+        let settling = Settling {
+            queue,
+            request: &SettleRequest {
+                receipts: Vec::new(),
+                lenient: false,
+            },
+            extras,
+            replay_key: None,
+            has_level_9: true,
+        };
+        Some(self.settle_part(&settling, route, part).await?.map(drop))
     }
 
     /// `None` if the partition was split, and the caller must route again.

@@ -1,6 +1,5 @@
-//! Adding a delivery's lines to its job's log. Needs feature level 8.
-//!
-//! The gateway reads the job's frame, and proposes a new one in its place.
+//! Adding a delivery's lines to its job's log. The gateway reads the job's frame, and proposes a new one in
+//! its place. At feature level 8 that takes a commit of its own. From level 9 it is a part of the settle.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,8 +29,11 @@ use crate::routing::AtLeader;
 /// A write is repeated if its leader fails, or if the job's progress and its outcome bring logs at once.
 const WRITES_MAX: usize = 3;
 
+/// The most that reading one job's frame takes.
+pub(crate) const FRAME_BYTES_MAX: u64 = (ARGUMENT_BYTES_MAX + LOG_BYTES_MAX) as u64;
+
 /// All that a delivery has logged so far.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct DeliveryLog {
     pub receipt: Receipt,
     /// The lines before these that the worker has dropped.
@@ -41,16 +43,20 @@ pub struct DeliveryLog {
 
 impl Messages {
     /// Stores the logs that it can. It reports no failure, because a log must not fail its job.
-    #[doc(hidden)]
-    pub fn store_logs<'a>(&'a self, queue: &'a QueueRef, mut logs: Vec<DeliveryLog>) -> BoxFuture<'a, ()> {
+    pub(crate) fn store_logs<'a>(
+        &'a self,
+        queue: &'a QueueRef,
+        mut logs: Vec<DeliveryLog>,
+    ) -> BoxFuture<'a, ()> {
         let store = async move {
             let queue = self.resolve(queue).await.ok()?;
             if !self.router.has_level(FeatureLevel::RELEASE_0_8).await.ok()? {
                 return None;
             }
-            let bytes = logs.len() * (ARGUMENT_BYTES_MAX + LOG_BYTES_MAX);
             // A full node leaves the logs out rather than let the outcomes wait.
-            let _grant = budget::reserve_exactly(bytes as u64).now_or_never()?.ok()?;
+            let _grant = budget::reserve_exactly(logs.len() as u64 * FRAME_BYTES_MAX)
+                .now_or_never()?
+                .ok()?;
             for _ in 0..WRITES_MAX {
                 logs = self.write_logs(&queue, logs).await;
                 if logs.is_empty() {
@@ -70,9 +76,9 @@ impl Messages {
         let frames = join_all(frames).await.into_iter().enumerate();
         let frames = BTreeMap::from_iter(frames.filter_map(|(at, frame)| Some((at, frame?))));
         let changed = Vec::from_iter(frames.keys().map(|at| (*at, logs[*at].receipt)));
-        let command = |part: &[(usize, Receipt)]| {
+        let command = |route, part: Vec<(usize, Receipt)>| {
             let (mut blob, mut new) = (Vec::new(), Vec::new());
-            for &(at, receipt) in part {
+            for (at, receipt) in part {
                 let (replaces, frame) = &frames[&at];
                 let block = write_block(&mut blob, |blob| codec::push_frame(blob, "", None, None, frame));
                 new.push(NewLog {
@@ -81,7 +87,8 @@ impl Messages {
                     block,
                 });
             }
-            Apply::new(queue, None, Operation::Control(ControlOp::StoreLogs(new))).with_blob(blob)
+            let store = Apply::new(queue, None, Operation::Control(ControlOp::StoreLogs(new)));
+            self.apply_by(route, store.with_blob(blob))
         };
         let results = self.apply_to_receipts(&changed, vec![Ok(()); logs.len()], command);
         let results =
@@ -98,7 +105,18 @@ impl Messages {
     async fn next_frame(&self, queue: &Queue, new: &DeliveryLog) -> Option<(Offset, Vec<u8>)> {
         let position = new.receipt.position;
         let read = ReadLog(queue.queue_id(), position);
-        let (replaces, attempt, mut frame) = self.router.at_slot(position.lane.slot(), read).await.ok()??;
+        let (replaces, attempt, frame) = self.router.at_slot(position.lane.slot(), read).await.ok()??;
+        Some((replaces, self.merge_log(queue, frame, attempt, new)??))
+    }
+
+    /// The job's frame with these lines. `Some(None)` if none is new, and `None` if the frame is unreadable.
+    pub(crate) fn merge_log(
+        &self,
+        queue: &Queue,
+        mut frame: Bytes,
+        attempt: u32,
+        new: &DeliveryLog,
+    ) -> Option<Option<Vec<u8>>> {
         let encrypts = queue.is_encrypted() || is_sealed_body(&frame);
         self.keyring.open_body(&mut frame).ok()?;
         let (arguments, mut log) = log::decode(&frame)?;
@@ -108,9 +126,12 @@ impl Messages {
             dropped: new.dropped,
             lines: new.lines.clone(),
         };
-        let frame = log.update(part).then(|| log::encode(&arguments, &log))?;
+        if !log.update(part) {
+            return Some(None);
+        }
+        let frame = log::encode(&arguments, &log);
         let sealed = self.keyring.seal_body(&queue.name, &frame, encrypts).ok()?;
-        Some((replaces, sealed.unwrap_or(frame)))
+        Some(Some(sealed.unwrap_or(frame)))
     }
 }
 

@@ -32,7 +32,14 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
             receipts: vec![(receipt.to_string(), action)],
             lenient: false,
         };
-        let results = api.report(&queue, request, vec![Some(value.into())], None).await;
+        let results = api
+            .settle_with(
+                &queue,
+                request,
+                vec![crate::internal::jobs::Extras::of_value(Some(value.into()))],
+                None,
+            )
+            .await;
         assert_eq!(results, Ok(vec![Ok(())]));
     };
     let receive = async || {

@@ -144,7 +144,11 @@ async fn work(queue: &Client, action: &SettleAction) -> Vec<u32> {
 async fn sleep_all(queue: &Client) {
     while let batch @ [_, ..] = &queue.api.receive(&queue.queue, up_to(100), None).await.unwrap()[..] {
         let sleeps: Vec<_> = batch.iter().map(|it| (it.receipt.to_string(), 86_400)).collect();
-        let results = queue.api.sleep_jobs(&queue.queue, &sleeps).await.unwrap();
+        let results = queue
+            .api
+            .sleep_jobs(&queue.queue, &sleeps, Vec::new())
+            .await
+            .unwrap();
         assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
 }

@@ -4,8 +4,8 @@ use laneway_core::internal::controls::Grant;
 use laneway_core::internal::jobs::{JobEnd, JobRetry};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{
-    Backoff, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive, Received, Rejection,
-    Settle, SettleAction,
+    Backoff, DeadLetterPolicy, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive,
+    Received, Rejection, Settle, SettleAction,
 };
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
@@ -15,11 +15,23 @@ use crate::model::history::Ended;
 /// The receipts of one receive count up from a multiple of this.
 pub(super) const NONCE_STEP: u64 = 128;
 
+/// A policy that the broker added limits nothing.
+pub(super) fn policy(queue: &Queue) -> Option<&DeadLetterPolicy> {
+    let policy = queue.settings.dead_letter.as_ref();
+    policy.filter(|policy| policy.receives_max < u32::MAX)
+}
+
+/// Without a policy, only a binding limit counts.
+pub(super) fn limit(queue: &Queue, own: JobRetry) -> Option<u32> {
+    let by_queue = policy(queue).map(|policy| policy.receives_max);
+    let own_limit = own.attempts_max.filter(|_| own.is_binding || by_queue.is_some());
+    own_limit.or(by_queue)
+}
+
 impl Message {
     /// Whether it has had all the receives that its job, or else the queue, allows.
     pub(super) fn is_spent(&self, queue: &Queue, own: JobRetry) -> bool {
-        let limit = |by_queue| own.attempts_max.unwrap_or(by_queue);
-        matches!(&queue.settings.dead_letter, Some(policy) if self.receives >= limit(policy.receives_max))
+        limit(queue, own).is_some_and(|limit| self.receives >= limit)
     }
 
     fn fail(&mut self, queue: &Queue, own: JobRetry, at: LeaseTime, delay_seconds: Option<u32>) {

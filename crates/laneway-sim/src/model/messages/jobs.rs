@@ -134,6 +134,7 @@ impl MessageModel {
             }
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
             ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, &settle, which)),
+            ControlOp::SettleWith(settlement) => return Ok(self.settle_with(queue, &settlement)),
             ControlOp::RestoreJobs(jobs) => jobs.into_iter().for_each(|job| self.restore_job(queue, job)),
             ControlOp::Fence(token) => {
                 let fence = &mut self.job_queues.entry(id).or_default().fence;
@@ -382,6 +383,7 @@ impl MessageModel {
     pub(super) fn dead_letters_expired(&self, queue: &Queue) -> bool {
         (queue.has(Flag::DeadLetterOnExpiry) || queue.has(Flag::DeadLetterOnRetention))
             && self.dead_letter_queue(queue).is_some()
+            && super::delivery::policy(queue).is_some()
             && !queue.parks()
     }
 

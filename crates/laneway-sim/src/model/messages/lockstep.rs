@@ -111,15 +111,21 @@ impl Lockstep {
     }
 
     fn arguments_before(&self, command: &MessageCommand) -> BTreeMap<JobId, Offset> {
-        let MessageCommand::Queue {
-            operation: Operation::Control(ControlOp::StoreLogs(logs)),
-            ..
-        } = command
-        else {
+        let MessageCommand::Queue { operation, .. } = command else {
             return BTreeMap::new();
         };
+        let receipts: Vec<_> = match operation {
+            Operation::Control(ControlOp::StoreLogs(logs)) => logs.iter().map(|log| log.receipt).collect(),
+            other => other
+                .settle_parts()
+                .iter()
+                .filter_map(|part| part.receipt())
+                .collect(),
+        };
         let tables = self.machine.messages();
-        let jobs = logs.iter().filter_map(|log| tables.job_id(log.receipt.position));
+        let jobs = receipts
+            .iter()
+            .filter_map(|receipt| tables.job_id(receipt.position));
         jobs.filter_map(|id| Some((id, tables.stored_job(id)?.details.as_ref()?.arguments)))
             .collect()
     }

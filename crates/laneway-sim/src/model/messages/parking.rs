@@ -86,7 +86,7 @@ impl MessageModel {
             .filter(|message| message.receives > 0 || message.state == Exhausted)
     }
 
-    fn reset_receives(&mut self, from: Position) {
+    pub(super) fn reset_receives(&mut self, from: Position) {
         for message in self.batch_from(from).filter(|message| message.state != Held) {
             message.last_error = None;
             (message.state, message.receives) = match message.state {

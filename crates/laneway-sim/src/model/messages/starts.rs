@@ -1,7 +1,7 @@
 //! The attempts that do not count: a last one whose start was never confirmed, and one that is given back.
 
 use laneway_core::internal::jobs::{
-    Confirms, DeclaredLimit, GiveBack, JobEnd, JobStart, LEASE_EXPIRED, NEVER_STARTED,
+    Confirms, DeclaredLimit, GiveBack, JobEnd, JobStart, LEASE_EXPIRED, NEVER_STARTED, NackReason,
 };
 use laneway_core::messages::{
     DeliveryState, Leased, MessageReply, Position, Queue, Receipt, Settle, SettleAction,
@@ -37,7 +37,7 @@ impl MessageModel {
             Confirms::Last => &[],
             Confirms::Declared(limits) => limits,
         };
-        let by_queue = queue.settings.dead_letter.as_ref().map(|it| it.receives_max);
+        let by_queue = super::delivery::policy(queue).map(|it| it.receives_max);
         for leased in batch {
             let position = leased.receipt.position;
             let own = self.own_retry(position).attempts_max;
@@ -60,7 +60,16 @@ impl MessageModel {
         let is_back: Vec<_> = settle
             .receipts
             .iter()
-            .map(|(receipt, action)| self.give_one_back(queue, *receipt, action, which).is_some())
+            .map(|(receipt, action)| {
+                let is_unknown = matches!(action, SettleAction::Nack { error: Some(error), .. }
+                    if error.starts_with("unknown job \""));
+                let reason = match which {
+                    GiveBack::All => NackReason::Release,
+                    GiveBack::UnknownJobs if is_unknown => NackReason::UnknownJob,
+                    GiveBack::UnknownJobs => NackReason::Error,
+                };
+                self.give_one_back(queue, *receipt, action, reason).is_some()
+            })
             .collect();
         let (mut others, mut flags) = (settle.clone(), is_back.iter());
         others.receipts.retain(|_| flags.next() == Some(&false));
@@ -74,27 +83,24 @@ impl MessageModel {
         reply
     }
 
-    fn give_one_back(
+    pub(super) fn give_one_back(
         &mut self,
         queue: &Queue,
         receipt: Receipt,
         action: &SettleAction,
-        which: GiveBack,
+        reason: NackReason,
     ) -> Option<()> {
         let SettleAction::Nack { delay_seconds, error } = action else {
             return None;
         };
         self.check_receipt(queue, receipt).ok()?;
         let (at, mut seconds) = (self.index_of(receipt.position)?, *delay_seconds);
-        if which == GiveBack::UnknownJobs {
-            let error = error
-                .as_deref()
-                .filter(|error| error.starts_with("unknown job \""))?;
+        if matches!(reason, NackReason::Error | NackReason::DeadLetter) {
+            return None;
+        }
+        if reason == NackReason::UnknownJob {
             let (own, receives) = (self.own_retry(receipt.position), self.messages[at].receives);
-            let limit = match (
-                own.attempts_max,
-                queue.settings.dead_letter.as_ref()?.receives_max,
-            ) {
+            let limit = match (own.attempts_max, super::delivery::limit(queue, own)?) {
                 (Some(limit), _) | (None, limit @ 1) => limit,
                 (None, _) => return None,
             };
@@ -105,7 +111,9 @@ impl MessageModel {
                 return None;
             }
             row.start.returns += 1 << 4;
-            row.error = Some(error.into());
+            if let Some(error) = error {
+                row.error = Some(error.as_str().into());
+            }
             let policy = own.backoff.or(queue.settings.retry);
             for _ in 0..before {
                 seconds = seconds.map(|delay| delay.max(delay.min(150) * 2));

@@ -3,6 +3,7 @@
 use laneway_core::ids::{BundleId, LaneId, QueueId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::jobs::JobEnd;
+use laneway_core::internal::jobs::Settlement;
 use laneway_core::internal::state::{MessageFailure, MessagePart};
 use laneway_core::messages::DeliveryState::{self, InFlight};
 use laneway_core::messages::{Operation, Position, Rejection, Settle, SettleAction};
@@ -106,7 +107,8 @@ impl MessageModel {
             | Operation::Control(
                 ControlOp::Report(settle, _)
                 | ControlOp::SettleExpired(settle)
-                | ControlOp::GiveBack(settle, _),
+                | ControlOp::GiveBack(settle, _)
+                | ControlOp::SettleWith(Settlement { settle, .. }),
             ) => settle.receipts.iter().map(|it| it.0.position).collect(),
             Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers.iter().map(|it| it.receipt.position).collect()

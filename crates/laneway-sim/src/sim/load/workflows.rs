@@ -2,6 +2,7 @@
 //! adds more, and then a join if they all succeed, or else an alert.
 
 mod filters;
+mod outcomes;
 mod sleep;
 mod tenants;
 
@@ -11,10 +12,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join3, try_join5};
-use laneway_core::internal::jobs::{Confirms, GiveBack};
+use futures_util::future::{try_join, try_join3, try_join5};
+use laneway_core::internal::jobs::{Confirms, NackReason};
 use laneway_node::internal::jobs::{
-    AttemptEnd, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
+    AttemptEnd, Extras, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
 };
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
@@ -52,7 +53,7 @@ pub(super) async fn run(connect: impl Fn() -> Client) {
         run_queue(&connect, true),
         Box::pin(sleep::run(connect(), connect())),
         Box::pin(tenants::run(&connect)),
-        Box::pin(filters::run(connect())),
+        Box::pin(try_join(filters::run(connect()), outcomes::run(connect()))),
     );
     if let Err(why) = Box::pin(checks).await {
         connect().broker.shared.note_odd(format!("workflows: {why}"));
@@ -516,7 +517,8 @@ impl Run {
         let release = client
             .broker
             .on_queue(&self.queue, None, async move |api, queue, _| {
-                match api.give_back(queue, request, GiveBack::All, None).await {
+                let extras = vec![Extras::of_reason(NackReason::Release)];
+                match api.settle_with(queue, request, extras, None).await {
                     Err(error) if error.code.class() == ErrorClass::Invalid => Ok(false),
                     result => result.map(|_| true),
                 }
@@ -616,9 +618,9 @@ impl Run {
             receipts: vec![(receipt.to_owned(), action)],
             lenient: false,
         };
-        let values = vec![Some(value.clone())];
+        let extras = vec![Extras::of_value(Some(value.clone()))];
         let report = client.broker.on_queue(&self.queue, None, async |api, queue, _| {
-            api.report(queue, request, values, None).await
+            api.settle_with(queue, request, extras, None).await
         });
         match report.await.ok()?.remove(0) {
             Ok(()) => Some(true),

@@ -225,7 +225,10 @@ impl Generator {
         let policy = DeadLetterPolicy {
             queue: ResourceId::new(WallTime(0), CatalogVersion(self.queues[DLQ].0)),
             queue_name: format!("queue-{DLQ}"),
-            receives_max: self.pick(&[1, 1, 2, 4]),
+            receives_max: match self.has_workflows && self.rng.random_ratio(1, 4) {
+                true => DeadLetterPolicy::UNLIMITED,
+                false => self.pick(&[1, 1, 2, 4]),
+            },
         };
         let retry = RetryPolicy {
             delay_seconds: self.pick(&[0, 1, 2]),

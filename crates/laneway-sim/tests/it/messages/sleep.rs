@@ -3,7 +3,7 @@
 use laneway_core::command::Block;
 use laneway_core::ids::Offset;
 use laneway_core::internal::controls::{ControlOp, PurgeWaiting};
-use laneway_core::internal::jobs::{JobRecord, NewLog, Sleep, SleepCopy};
+use laneway_core::internal::jobs::{JobEnd, JobRecord, NewLog, Sleep, SleepCopy};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::time::WallTime;
 use rand::Rng;
@@ -84,8 +84,12 @@ impl Generator {
 pub(super) fn cases(record: &JobRecord, is_dormant: bool) -> Vec<String> {
     let sleep = record.sleep_state();
     let has_log = record.details.as_ref().is_some_and(|it| it.argument_bytes == 7);
+    let has_gap = record.spec().is_some_and(|spec| spec.log_gap.is_some());
+    let is_dead = matches!(record.end, Some((_, JobEnd::DeadLettered)));
     let all = [
         ("dormant with a log", has_log && is_dormant),
+        ("dormant with a gap in its log", has_gap && is_dormant),
+        ("dead at a binding limit", record.retry().is_binding && is_dead),
         ("asleep and dormant", record.is_asleep() && is_dormant),
         ("asleep after a failure", sleep.saved_receives > Some(0)),
         ("asleep and woken", record.is_asleep() && sleep.unseen.is_some()),

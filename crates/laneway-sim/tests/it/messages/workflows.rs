@@ -197,6 +197,9 @@ impl Generator {
 
     /// The place of a frame tells it from all others.
     pub(super) fn report(&mut self, mut settle: Settle) -> ControlOp {
+        if self.rng.random_ratio(1, 3) {
+            return self.with_parts(settle);
+        }
         if self.rng.random_ratio(1, 6) {
             for (_, action) in &mut settle.receipts {
                 if let SettleAction::Nack { error, .. } = action
@@ -238,6 +241,8 @@ impl Generator {
                 seconds => {
                     let mut options = self.options();
                     options.spec.retry.attempts_max = self.pick(&[None, Some(1), Some(2), Some(5)]);
+                    options.spec.retry.is_binding =
+                        options.spec.retry.attempts_max.is_some() && self.rng.random();
                     let chosen_id = self.pick(&[None, Some(1), Some(2), Some(3)]);
                     options.spec.chosen_id = chosen_id.filter(|_| size == 1 && item.unique.is_none());
                     Keep::Detailed(seconds, Box::new(options))

@@ -21,7 +21,7 @@ impl MessageTables {
     /// Whether messages that pass the retention move to the dead-letter queue.
     pub(in crate::partition::messages) fn dead_letters_expired(&self, queue: QueueId) -> bool {
         let row = &self.queues[&queue].queue;
-        let target = row.settings.dead_letter.as_ref();
+        let target = row.settings.dead_letter_policy();
         target.is_some_and(|policy| self.queues.contains_key(&policy.queue.queue_id()))
             && (row.has(Flag::DeadLetterOnExpiry) || row.has(Flag::DeadLetterOnRetention))
             && !row.parks()

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use crate::ids::{LaneId, QueueId};
 use crate::memory::count;
 use crate::messages::jobs::{
-    ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobRecord, JobRetry,
-    JobStart, LEASE_EXPIRED, NEVER_STARTED, Recipient, clipped,
+    ATTEMPT_ERROR_BYTES_MAX, ATTEMPTS_KEPT, Attempt, AttemptEnd, JobDetails, JobEnd, JobId, JobRecord,
+    JobRetry, JobStart, LEASE_EXPIRED, NEVER_STARTED, Recipient, clipped,
 };
+use crate::messages::settlement::NackReason;
 use crate::messages::{Leased, Position, Queue};
 use crate::partition::history::Ending;
 use crate::partition::messages::{Engine, MessageTables};
@@ -51,6 +52,10 @@ impl MessageTables {
 }
 
 impl JobRecord {
+    fn last_attempt_mut(&mut self) -> Option<&mut Attempt> {
+        self.details.as_mut()?.attempts.last_mut()
+    }
+
     fn start_attempt(&mut self, worker: Option<&str>, now: WallTime) {
         let number = self.last_attempt_number().saturating_add(1);
         let is_full = self.attempts_kept() >= count(ATTEMPTS_KEPT);
@@ -128,6 +133,36 @@ impl Engine<'_> {
         }
     }
 
+    /// Like [`Self::undo_attempt`], but the timeline keeps the run.
+    pub(super) fn interrupt_attempt(&mut self, queue: QueueId, position: Position) {
+        if let Some(id) = self.tables.job_id_at(queue, position) {
+            let end = Some((self.now.wall, AttemptEnd::Released));
+            self.edit_attempts(id, |record| {
+                if let Some(last) = record.last_attempt_mut() {
+                    last.end = end;
+                }
+            });
+            self.edit_start(id, |start| start.is_pending = false);
+        }
+    }
+
+    /// Notes the reason of the attempt that has just failed, if its error suggests another.
+    pub(crate) fn note_reason(&mut self, id: JobId, reason: NackReason) {
+        let is_unknown = reason == NackReason::UnknownJob;
+        let details = self.tables.job_record(id).and_then(|job| job.details.as_ref());
+        let end = details.and_then(|details| details.attempts.last()?.end.as_ref());
+        let Some((at, end @ AttemptEnd::Failed(error))) = end else {
+            return;
+        };
+        if end.is_unknown() != is_unknown {
+            let error = error.clone();
+            let end = Some((*at, AttemptEnd::FailedWith { is_unknown, error }));
+            self.edit_attempts(id, |record| {
+                record.last_attempt_mut().expect("it was found above").end = end;
+            });
+        }
+    }
+
     pub(in crate::partition::messages) fn fail_attempt(
         &mut self,
         queue: QueueId,
@@ -159,7 +194,7 @@ impl Engine<'_> {
             if let Some(error) = error {
                 record.error = Some(error.into());
             }
-            if let Some(last) = record.details.as_mut().and_then(|it| it.attempts.last_mut()) {
+            if let Some(last) = record.last_attempt_mut() {
                 last.end = Some((now, end));
             }
         });

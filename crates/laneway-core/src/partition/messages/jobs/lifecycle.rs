@@ -3,11 +3,10 @@
 use crate::command::Block;
 use crate::ids::{MessageId, QueueId, Slot};
 use crate::messages::controls::{ControlOp, Controls};
+use crate::messages::forms::{receive_op, settle_op};
 use crate::messages::jobs::{JobDetails, JobEnd, JobId, JobOptions, JobRecord, JobStart, Keep, RECORDS_MAX};
 use crate::messages::workflows::Phase;
-use crate::messages::{
-    Delivery, MessageReply, Operation, Position, Rejection, Settle, SettleAction, uuid_v7,
-};
+use crate::messages::{Delivery, Operation, Position, Rejection, uuid_v7};
 use crate::partition::messages::Engine;
 use crate::reply::Effect;
 use crate::time::WallTime;
@@ -15,24 +14,17 @@ use crate::time::WallTime;
 impl JobEnd {
     /// How a job ends whose message the operation deletes.
     pub(crate) fn of(operation: &Operation) -> Self {
+        if matches!(operation, Operation::Control(ControlOp::SettleExpired(_))) {
+            return Self::Expired;
+        }
         match operation {
-            Operation::Settle(_) | Operation::Control(ControlOp::Report(..) | ControlOp::GiveBack(..)) => {
-                Self::Succeeded
-            }
             Operation::Control(ControlOp::PurgeWaiting(_) | ControlOp::PurgeGroup(..)) => Self::Purged,
             Operation::Receive(_)
             | Operation::Expire(_)
-            | Operation::Control(
-                ControlOp::Receive(..)
-                | ControlOp::ReceiveBy(..)
-                | ControlOp::ReceiveFor(..)
-                | ControlOp::ReceiveOldest(..)
-                | ControlOp::ReceiveRetries(..)
-                | ControlOp::ReceiveFair(..)
-                | ControlOp::Expire
-                | ControlOp::Retention(_)
-                | ControlOp::SettleExpired(_),
-            ) => Self::Expired,
+            | Operation::Control(receive_op!() | ControlOp::Expire | ControlOp::Retention(_)) => {
+                Self::Expired
+            }
+            Operation::Settle(_) | Operation::Control(settle_op!(_)) => Self::Succeeded,
             Operation::Send(_)
             | Operation::Purge
             | Operation::DeadLetter { .. }
@@ -217,33 +209,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Settles, and stores the values of the receipts that were live.
-    pub(crate) fn report(
-        &mut self,
-        queue: QueueId,
-        settle: &Settle,
-        values: &[Option<Block>],
-    ) -> MessageReply {
-        let running: Vec<_> = (settle.receipts.iter())
-            .map(|(receipt, _)| {
-                let id = self.tables.job_id_at(queue, receipt.position);
-                id.filter(|_| self.check_receipt(queue, *receipt).is_ok())
-            })
-            .collect();
-        let reply = self.settle(queue, settle);
-        let MessageReply::Settled { results, .. } = &reply else {
-            return reply;
-        };
-        let items = settle.receipts.iter().zip(values).zip(results);
-        for ((((_, action), value), settled), id) in items.zip(running) {
-            if let (Some(id), Some(block), Ok(())) = (id, value, settled) {
-                self.store_value(id, *block, *action == SettleAction::Ack);
-            }
-        }
-        reply
-    }
-
-    fn store_value(&mut self, id: JobId, block: Block, is_result: bool) {
+    pub(crate) fn store_value(&mut self, id: JobId, block: Block, is_result: bool) {
         // A request may name a receipt twice.
         if is_result && self.tables.job_record(id).is_some_and(|it| it.result.is_some()) {
             return;

@@ -1,8 +1,9 @@
 //! Storing a job's log. See `docs/adr/2027-01-03-a-jobs-log.md`.
 
-use crate::ids::QueueId;
-use crate::messages::jobs::NewLog;
-use crate::messages::{MessageReply, ReceiptError};
+use crate::command::Block;
+use crate::ids::{Offset, QueueId};
+use crate::messages::jobs::{JobId, LogGap, NewLog};
+use crate::messages::{MessageReply, Receipt, ReceiptError};
 use crate::partition::messages::Engine;
 
 impl Engine<'_> {
@@ -11,6 +12,60 @@ impl Engine<'_> {
             results: logs.iter().map(|log| self.store_log(queue, log)).collect(),
             dead_letters_due: false,
         }
+    }
+
+    /// Stores a log that travels in a settle. A failure marks the log, because it must not fail the job.
+    pub(crate) fn write_log(
+        &mut self,
+        queue: QueueId,
+        receipt: Receipt,
+        replaces: Option<Offset>,
+        block: Block,
+    ) {
+        let Some((id, frame, gap)) = self.log_of(queue, receipt) else {
+            return;
+        };
+        let replaces = replaces.unwrap_or(frame);
+        if self
+            .store_log(
+                queue,
+                &NewLog {
+                    receipt,
+                    replaces,
+                    block,
+                },
+            )
+            .is_err()
+        {
+            self.mark_log_gap(queue, receipt);
+        } else if gap == Some(LogGap::of(receipt)) {
+            // Each log has all of its delivery's lines.
+            self.set_log_gap(id, None);
+        }
+    }
+
+    pub(crate) fn mark_log_gap(&mut self, queue: QueueId, receipt: Receipt) {
+        if let Some((id, _, None)) = self.log_of(queue, receipt) {
+            self.set_log_gap(id, Some(LogGap::of(receipt)));
+        }
+    }
+
+    /// The running job of a receipt, the frame of its log, and its gap.
+    fn log_of(&self, queue: QueueId, receipt: Receipt) -> Option<(JobId, Offset, Option<LogGap>)> {
+        self.check_receipt(queue, receipt).ok()?;
+        let (id, job) = self.tables.open_job_at(queue, receipt.position)?;
+        let details = job.details.as_ref()?;
+        Some((id, details.arguments, details.spec.log_gap))
+    }
+
+    fn set_log_gap(&mut self, id: JobId, gap: Option<LogGap>) {
+        self.edit_record(id, |job| {
+            job.details
+                .as_mut()
+                .expect("a job with a log has details")
+                .spec
+                .log_gap = gap;
+        });
     }
 
     fn store_log(&mut self, queue: QueueId, log: &NewLog) -> Result<(), ReceiptError> {

@@ -1,8 +1,9 @@
 //! Giving back an attempt that did not start: its lease ended unconfirmed, or its worker declined it.
 
 use crate::ids::QueueId;
-use crate::messages::jobs::{GiveBack, JobId, JobStart, START_RETURNS_MAX, UNKNOWN_JOB};
-use crate::messages::{DeliveryState, MessageKey, MessageReply, Position, Receipt, Settle, SettleAction};
+use crate::messages::jobs::{JobId, JobStart, START_RETURNS_MAX};
+use crate::messages::settlement::NackReason;
+use crate::messages::{DeliveryState, MessageKey, MessageReply, Position, Receipt, SettleAction};
 use crate::partition::messages::edit::search;
 use crate::partition::messages::{Engine, plus_seconds};
 
@@ -25,42 +26,24 @@ impl Engine<'_> {
         }
     }
 
-    /// Settles, but turns some nacks into releases with a delay.
-    pub(crate) fn give_back(&mut self, queue: QueueId, mut settle: Settle, which: GiveBack) -> MessageReply {
-        let mut given_back = Vec::new();
-        for (index, (receipt, action)) in std::mem::take(&mut settle.receipts).into_iter().enumerate() {
-            if self.release_nacked(queue, receipt, &action, which).is_some() {
-                given_back.push(index);
-            } else {
-                settle.receipts.push((receipt, action));
-            }
-        }
-        let mut reply = self.settle(queue, &settle);
-        if let MessageReply::Settled { results, .. } = &mut reply {
-            given_back
-                .into_iter()
-                .for_each(|index| results.insert(index, Ok(())));
-        }
-        reply
-    }
-
-    /// Changes nothing if it returns `None`.
-    fn release_nacked(
+    /// Turns a nack into a release with a delay, if its reason says so. Changes nothing if it returns `None`.
+    pub(crate) fn release_nacked(
         &mut self,
         queue: QueueId,
         receipt: Receipt,
         action: &SettleAction,
-        which: GiveBack,
+        reason: NackReason,
     ) -> Option<()> {
         let SettleAction::Nack { delay_seconds, error } = action else {
             return None;
         };
         self.check_receipt(queue, receipt).ok()?;
-        let seconds = match which {
-            GiveBack::All => delay_seconds.unwrap_or(0),
-            GiveBack::UnknownJobs => {
-                self.count_unknown(queue, receipt.position, error.as_deref()?, *delay_seconds)?
+        let seconds = match reason {
+            NackReason::Release | NackReason::Interrupted => delay_seconds.unwrap_or(0),
+            NackReason::UnknownJob => {
+                self.count_unknown(queue, receipt.position, error.as_deref(), *delay_seconds)?
             }
+            NackReason::Error | NackReason::DeadLetter => return None,
         };
         let now = self.now.lease;
         self.edit_messages(&[receipt.position], |_, message| {
@@ -69,7 +52,11 @@ impl Engine<'_> {
                 message.state = DeliveryState::Delayed(plus_seconds(now, seconds));
             }
         });
-        self.undo_attempt(queue, receipt.position);
+        if reason == NackReason::Interrupted {
+            self.interrupt_attempt(queue, receipt.position);
+        } else {
+            self.undo_attempt(queue, receipt.position);
+        }
         Some(())
     }
 
@@ -78,12 +65,12 @@ impl Engine<'_> {
         &mut self,
         queue: QueueId,
         position: Position,
-        error: &str,
+        error: Option<&str>,
         delay: Option<u32>,
     ) -> Option<u32> {
         let (id, job) = self.tables.open_job_at(queue, position)?;
         let (settings, returns) = (&self.tables.queue(queue)?.settings, job.start.unknown_returns());
-        if !error.starts_with(UNKNOWN_JOB) || returns >= job.retry().unknown_returns_max(settings) {
+        if returns >= job.retry().unknown_returns_max(settings) {
             return None;
         }
         let deliveries = self
@@ -100,7 +87,7 @@ impl Engine<'_> {
         };
         self.edit_record(id, |job| {
             job.start.count_unknown_return();
-            job.error = Some(error.into());
+            job.error = error.map(Into::into).or_else(|| job.error.take());
         });
         Some(backoff)
     }

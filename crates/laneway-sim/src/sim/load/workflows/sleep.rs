@@ -136,7 +136,7 @@ async fn work(run: &Run, mut client: Client, saw_first: &Cell<Option<JobId>>) ->
             let sleep = client
                 .broker
                 .on_queue(&run.queue, None, async move |api, queue, _| {
-                    api.sleep_jobs(queue, &sleeps).await
+                    api.sleep_jobs(queue, &sleeps, Vec::new()).await
                 });
             // After a failure the lease expires, and the job runs again.
             drop(sleep.await);

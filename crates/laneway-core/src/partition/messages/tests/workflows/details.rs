@@ -10,6 +10,7 @@ pub(super) fn retrying(attempts_max: u32, delay_seconds: Option<u32>) -> JobSpec
         ..RetryPolicy::default()
     });
     let retry = JobRetry {
+        is_binding: false,
         attempts_max: Some(attempts_max),
         backoff,
     };

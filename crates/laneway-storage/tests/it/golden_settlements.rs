@@ -1,0 +1,81 @@
+//! The forms of feature level 9 that can gain a part.
+
+use bytes::Bytes;
+use laneway_core::command::Block;
+use laneway_core::ids::{LaneId, Offset, QueueId};
+use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::history::Details;
+use laneway_core::internal::jobs::*;
+use laneway_core::messages::*;
+use laneway_storage::codec::{decode, encode};
+
+use crate::golden::golden;
+
+const RECEIPT: Receipt = Receipt {
+    position: Position {
+        lane: LaneId(2),
+        offset: Offset(3),
+    },
+    nonce: 4 << 32,
+};
+
+fn settlement(parts: Vec<SettlePart>) -> Settlement {
+    let settle = Settle {
+        receipts: vec![(RECEIPT, SettleAction::Ack)],
+        lenient: false,
+    };
+    Settlement { settle, parts }
+}
+
+#[test]
+fn settle_with_every_part_is_golden() {
+    use NackReason::{DeadLetter, Error, Interrupted, Release, UnknownJob};
+    let block = Block { at: 5, bytes: 6 };
+    let details = Details {
+        class: "KeyError".to_owned(),
+        stack: Bytes::from("at main"),
+    };
+    let mut parts = vec![
+        SettlePart::Value(7, block),
+        SettlePart::Details(RECEIPT, details),
+        SettlePart::Log(RECEIPT, Some(Offset(8)), block),
+        SettlePart::LogLeftOut(RECEIPT),
+    ];
+    parts.extend([Error, UnknownJob, Release, Interrupted, DeadLetter].map(|it| SettlePart::Reason(9, it)));
+    let both = (
+        MessageCommand::on(
+            QueueId(1),
+            Operation::Control(ControlOp::SettleWith(settlement(parts))),
+        ),
+        QueueAction::KeepDeadJobs,
+    );
+    let stored = golden("settlement-1.bin", &encode(&both));
+    assert_eq!(decode::<(MessageCommand, QueueAction)>(&stored).unwrap(), both);
+}
+
+#[test]
+fn later_fields_of_a_job_are_golden() {
+    let mut spec = JobSpec {
+        group: Some("acme".into()),
+        log_gap: Some(LogGap::of(RECEIPT)),
+        ..JobSpec::default()
+    };
+    (spec.retry.attempts_max, spec.retry.is_binding) = (Some(10), true);
+    let failed = AttemptEnd::FailedWith {
+        is_unknown: true,
+        error: Some("boom".into()),
+    };
+    let all = (spec, AttemptEnd::Released, failed);
+    let stored = golden("job-parts-1.bin", &encode(&all));
+    assert_eq!(decode::<(JobSpec, AttemptEnd, AttemptEnd)>(&stored).unwrap(), all);
+}
+
+#[test]
+fn empty_list_costs_one_byte_and_an_unknown_part_is_an_error() {
+    let empty = settlement(Vec::new());
+    let mut bytes = encode(&empty);
+    assert_eq!(bytes, [&encode(&empty.settle)[..], &[0]].concat());
+    bytes.pop();
+    bytes.extend([1, 99]);
+    assert!(decode::<Settlement>(&bytes).is_err());
+}
