@@ -4174,6 +4174,7 @@ export interface components {
           queue?: string;
           search?: string;
           group?: string;
+          groupBy?: string;
           limit?: number;
           offset?: number;
         };

@@ -871,6 +871,9 @@ MessageState: TypeAlias = Literal["visible", "inFlight", "delayed"]
 Missed: TypeAlias = Literal["latest", "all", "none"]
 
 
+NackReason: TypeAlias = Literal["error", "unknownJob"]
+
+
 class NamespaceRow(TypedDict):
     name: str
     namespace: str
@@ -1257,6 +1260,7 @@ class ReceivedJob(TypedDict):
     expiries: NotRequired[int | None]
     hasBackoff: NotRequired[bool]
     id: str
+    keepsRetrying: NotRequired[bool]
     maxAttempts: NotRequired[int | None]
     progress: NotRequired[Any]
     signal: NotRequired[Any]
@@ -1447,6 +1451,25 @@ class SegmentCounts(TypedDict):
 class SegmentPlace(TypedDict):
     frameIdx: int
     seq: int
+
+
+class SendJobRequest(TypedDict):
+    arguments: NotRequired[Any]
+    attributes: NotRequired[dict[str, str]]
+    backoff: NotRequired[RetryPolicy | None]
+    dedupId: NotRequired[str | None]
+    delay: NotRequired[int | None]
+    deliverAt: NotRequired[str | None]
+    groupId: NotRequired[str | None]
+    jobId: NotRequired[str | None]
+    keep: NotRequired[int | None]
+    maxAttempts: NotRequired[int | None]
+    name: str
+    onDuplicate: NotRequired[OnDuplicate | None]
+    priority: NotRequired[int | None]
+    ttl: NotRequired[int | None]
+    uniqueKey: NotRequired[str | None]
+    waitTime: NotRequired[int | None]
 
 
 class SendMessage(TypedDict):
@@ -2048,6 +2071,15 @@ class WakeRequest(TypedDict):
     signal: NotRequired[Any]
 
 
+class WatchRequest(TypedDict):
+    receipts: list[str]
+    waitTime: NotRequired[int | None]
+
+
+class WatchResponse(TypedDict):
+    ended: list[str]
+
+
 When: TypeAlias = Literal["succeeded", "failed", "ended"]
 
 
@@ -2060,11 +2092,13 @@ class WorkerFigures(TypedDict):
 
 class WorkerHints(TypedDict):
     acksTakeResults: NotRequired[bool]
+    canWatch: NotRequired[bool]
     keepsLogs: NotRequired[bool]
     mayPrefetch: bool
     mayPrefetchJobs: NotRequired[bool]
     needsBackoff: bool
     onePerGroup: NotRequired[bool]
+    takesReasons: NotRequired[bool]
     unorderedGroups: NotRequired[bool]
 
 
@@ -2399,6 +2433,7 @@ class JobCounts(TypedDict):
 
 class JobLog(TypedDict):
     dropped: int
+    incomplete: NotRequired[bool]
     lines: list[JobLogLine]
 
 
@@ -2590,6 +2625,7 @@ class Nack(TypedDict):
     error: NotRequired[str | None]
     errorClass: NotRequired[str | None]
     log: NotRequired[DeliveryLog | None]
+    reason: NotRequired[NackReason | None]
     receipt: str
     stack: NotRequired[str | None]
 
@@ -2728,6 +2764,7 @@ class QueueRequest(TypedDict):
     encryptionEnabled: NotRequired[bool | None]
     expiresAfter: NotRequired[int | None]
     fairGroups: NotRequired[bool | None]
+    forJobs: NotRequired[bool | None]
     limits: NotRequired[QueueLimits | None]
     maxMessageBytes: NotRequired[int | None]
     name: NotRequired[str | None]
@@ -2851,6 +2888,7 @@ class Rejection(TypedDict):
 
 class Release(TypedDict):
     delay: NotRequired[int | None]
+    interrupted: NotRequired[bool]
     log: NotRequired[DeliveryLog | None]
     receipt: str
 
@@ -3344,3 +3382,9 @@ class RecoverResponse(TypedDict):
     groups: list[RecoveredGroup]
     healthyGroups: int
     lostQueues: list[str]
+
+
+class SendJobResponse(TypedDict):
+    duplicate: bool
+    id: str
+    job: NotRequired[Job | None]

@@ -1321,6 +1321,7 @@ def get_v1_lanes_parked(
     queue: str | None = None,
     search: str | None = None,
     group: str | None = None,
+    group_by: str | None = None,
     limit: int | None = None,
     offset: int | None = None,
 ) -> Request[ParkedGroups]:
@@ -1329,7 +1330,15 @@ def get_v1_lanes_parked(
         "GET",
         "/v1/lanes/parked",
         [],
-        {"kind": kind, "queue": queue, "search": search, "group": group, "limit": limit, "offset": offset},
+        {
+            "kind": kind,
+            "queue": queue,
+            "search": search,
+            "group": group,
+            "groupBy": group_by,
+            "limit": limit,
+            "offset": offset,
+        },
     )
 
 
@@ -1692,6 +1701,11 @@ def get_v1_queues_id_job_names(id: str, *, window: str | None = None) -> Request
     return Request("GET", "/v1/queues/{id}/job-names", [id], {"window": window})
 
 
+def post_v1_queues_id_jobs(id: str, *, body: SendJobRequest) -> Request[SendJobResponse]:
+    """Send a named job, and optionally wait for its end; creates a missing queue if the key may; 200 for a duplicate"""
+    return Request("POST", "/v1/queues/{id}/jobs", [id], {}, body)
+
+
 def get_v1_queues_id_messages(
     id: str,
     *,
@@ -1836,6 +1850,11 @@ def get_v1_queues_id_unique_job(
 def post_v1_queues_id_visibility(id: str, *, body: VisibilityRequest) -> Request[SettleResponse]:
     """Change visibility timeouts, and report the progress of jobs"""
     return Request("POST", "/v1/queues/{id}/visibility", [id], {}, body)
+
+
+def post_v1_queues_id_watch(id: str, *, body: WatchRequest) -> Request[WatchResponse]:
+    """Wait until one of these running jobs is cancelled"""
+    return Request("POST", "/v1/queues/{id}/watch", [id], {}, body)
 
 
 def get_v1_quotas(*, limit: int | None = None, cursor: str | None = None) -> Request[QuotaList]:
