@@ -1,23 +1,26 @@
 """Each worker command, with its defaults, takes unruly jobs through two deploys and an outage.
 
+The cluster is from `laneway init`, the worker has a consumer's key, and the sender a producer's.
+The tutorial runs on such a cluster too.
+
 A job waits while the file that it names exists. So each event meets running jobs on a machine of any speed.
 `pytest -rP` shows the counts, and the test's temporary folder has the logs.
 """
 
 import json
-import os
 import signal
-import subprocess
 import sys
 import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from conftest import forward, free_port
+from conftest import free_port
+from secure_cluster import Cluster, spawn
+from test_manual import ROOT, Reader
 
 import laneway
 
@@ -39,11 +42,6 @@ def wait_until(condition):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.5)
     return value
-
-
-def spawn(command, name):
-    with open(f"{name}.log", "a") as log:
-        return subprocess.Popen(command, stdout=log, stderr=log)
 
 
 def events(name, numbers):
@@ -68,33 +66,13 @@ def between_crashes():
     wait_until(lambda: len(events("resume", CRASHING)) > before)
 
 
-class Node:
-    def __init__(self, stack, number, peers):
-        address = f"127.0.0.1:{free_port()}"
-        self.url, self._name = f"http://{address}", f"node-{number}"
-        self._flags = f"--node {number} --nodes {peers} --listen {address} --data-dir {self._name}".split()
-        self.start()
-        stack.callback(self.kill)
-
-    def start(self):
-        self._process = spawn([os.environ["LANEWAY_BINARY"], "serve", *self._flags], self._name)
-
-    def kill(self):
-        self._process.kill()
-        self._process.wait()
-
-    def is_ready(self):
-        assert self._process.poll() is None
-        with suppress(OSError):
-            return forward(self.url, "GET", "/readyz")[0] == 200
-
-
 class Supervisor:
     """Restarts the newest worker whenever it ends."""
 
-    def __init__(self, stack, command):
-        self._command, self._lock, self._stopped = command, threading.Lock(), threading.Event()
-        self.processes = [spawn(command, "worker")]
+    def __init__(self, stack, command, token):
+        self._spawn = lambda: spawn(command, "worker", LANEWAY_TOKEN=token)
+        self._lock, self._stopped = threading.Lock(), threading.Event()
+        self.processes = [self._spawn()]
         self._thread = threading.Thread(target=self._watch)
         self._thread.start()
         stack.callback(self._close)
@@ -103,13 +81,13 @@ class Supervisor:
         while not self._stopped.wait(0.5):
             with self._lock:
                 if self.processes[-1].poll() is not None:
-                    self.processes.append(spawn(self._command, "worker"))
+                    self.processes.append(self._spawn())
 
     def deploy(self):
         with self._lock:
             old = self.processes[-1]
             old.terminate()
-            self.processes.append(spawn(self._command, "worker"))
+            self.processes.append(self._spawn())
         return old
 
     def _close(self):
@@ -188,12 +166,17 @@ def test_only_the_crashing_jobs_become_dead_letters(language, tmp_path, monkeypa
     Path("events").touch()
     Path("unruly_jobs.py").symlink_to(TESTS / "unruly_jobs.py")
     with ExitStack() as stack:
-        peers = ",".join(f"{number}=127.0.0.1:{free_port()}" for number in (1, 2, 3))
-        nodes = [Node(stack, number, peers) for number in (1, 2, 3)]
-        wait_until(lambda: all(node.is_ready() for node in nodes))
-        monkeypatch.setenv("LANEWAY_URL", nodes[0].url)
-        queue = stack.enter_context(laneway.Client()).message_queue("jobs")
-        jobs, supervisor = Jobs(queue), Supervisor(stack, COMMANDS[language])
+        cluster = Cluster(stack)
+        wait_until(cluster.is_ready)
+        for name, value in cluster.address.items():
+            monkeypatch.setenv(name, value)
+        cluster.ctl("queue create jobs --for-jobs")
+        producer, consumer = (
+            cluster.ctl(f"keys create {role} --role {role}") for role in ("producer", "consumer")
+        )
+        jobs = Jobs(stack.enter_context(laneway.Client(token=producer)).message_queue("jobs"))
+        supervisor = Supervisor(stack, COMMANDS[language], consumer)
+        queue = stack.enter_context(laneway.Client(token=cluster.admin)).message_queue("jobs")
         began = time.monotonic()
 
         with between_crashes(), holding() as hold:
@@ -202,7 +185,7 @@ def test_only_the_crashing_jobs_become_dead_letters(language, tmp_path, monkeypa
         with between_crashes():
             deploy(jobs, supervisor)
         with between_crashes():
-            outage(jobs, nodes)
+            outage(jobs, cluster.nodes)
         with holding("crash"):
             deploy(jobs, supervisor)
         # Together, these block the event loop for longer than a lease.
@@ -226,3 +209,28 @@ def test_only_the_crashing_jobs_become_dead_letters(language, tmp_path, monkeypa
             f"{len(runs) - distinct} repeats, at most {max(each['attempt'] for each in runs)} attempts, "
             f"{len(crashes)} crashes, {len(dead)} dead letters, {time.monotonic() - began:.0f} s"
         )
+
+
+@pytest.mark.parametrize("flags", ["--for-jobs", ""])
+def test_the_tutorial_runs_with_the_keys_that_the_manual_advises(flags, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    # The later sections are tests, which have no cluster.
+    text = (
+        (ROOT / "docs/tutorial.md").read_text().partition("## 6. A test")[0].replace("8000", str(free_port()))
+    )
+    keys = {
+        "flask --app web": "--role producer",
+        # Its jobs also send purchases, read the points and have a schedule.
+        "python -m laneway work": "--role consumer,producer --permission state.read,queues.schedules.*",
+        "python points.py": "--role read-write",
+    }
+    with ExitStack() as stack:
+        cluster = Cluster(stack)
+        wait_until(cluster.is_ready)
+        cluster.ctl(f"queue create shop {flags}")
+        for number, (command, rights) in enumerate(keys.items()):
+            assert f"\n{command}" in text
+            token = cluster.ctl(f"keys create key-{number} {rights}")
+            text = text.replace(f"\n{command}", f"\nenv LANEWAY_TOKEN={token} {command}")
+        reader = Reader(tmp_path, cluster.nodes[0].url, stack, **cluster.address, LANEWAY_TOKEN=cluster.admin)
+        reader.follow(text)
