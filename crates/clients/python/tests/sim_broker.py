@@ -74,6 +74,10 @@ def may_prefetch(record):
     return is_free and record.attempts == 1 and limit(record) >= 5
 
 
+def fields(body):
+    return {name for each in body.get("receipts", []) if isinstance(each, dict) for name in each}
+
+
 def refusal(status):
     return _errors.of_response(status, {"error": {"code": CODES[status]}})
 
@@ -111,6 +115,10 @@ class Broker:
         self.verbs.append(verb)
         if self.is_older and body.keys() & {"prefetch", "results"}:
             raise refusal(400)
+        if self.is_older and (verb == "watch" or {"reason", "interrupted"} & fields(body)):
+            raise refusal(400)
+        if verb == "watch":
+            return await self.watch(body)
         if not verb:
             return QUEUE
         if self.has_low_disk and verb == "sleep":
@@ -138,7 +146,18 @@ class Broker:
                 messages.pop()
         hints = {"mayPrefetch": False, "needsBackoff": False}
         hints |= {"mayPrefetchJobs": has_hint, "acksTakeResults": not self.is_older}
+        hints |= dict.fromkeys(["takesReasons", "canWatch"], not self.is_older)
         return {"acks": acks, "messages": messages, "hints": hints}
+
+    async def watch(self, body):
+        deliveries = {each: self.deliveries[int(each)] for each in body["receipts"]}
+        # Quick jobs pay nothing.
+        assert all(self.clock() - each.leased >= 0.5 for each in deliveries.values())
+        for _ in range(4 * body["waitTime"]):
+            if ended := [receipt for receipt, each in deliveries.items() if each.end]:
+                break
+            await asyncio.sleep(0.25)
+        return {"ended": ended}
 
     def receive(self, queue, body, headers):
         now, declared = self.clock(), dict(parse_qsl(headers.get("x-laneway-job-attempts", "")))
@@ -190,6 +209,7 @@ class Broker:
                 self.end(delivery, verb, "succeeded" if verb == "ack" else "dead")
             case "release" | "sleep":
                 record.sleeps += verb == "sleep"
+                assert not entry.get("interrupted") or not delivery.is_unconfirmed
                 self.end(delivery, verb, delay=entry.get("delay", 0), gives_back=True)
             case "nack":
                 is_free = record.error.startswith('unknown job "') and record.unknowns < 10 - (

@@ -133,7 +133,8 @@ def test_a_spent_task_that_cannot_be_cancelled_is_held(proxy, client, name):
         queue = limited.message_queue(name)
         task = queue.job(name="task", max_attempts=1)(lambda job: None)
         task._always_ends = True
-        handle = task.send()
+        # Without a limit that the broker would enforce.
+        handle = queue.declare("task")(lambda: None).send()
         abandon(client, name)
         with working(queue):
             wait_until(lambda: any(each.path.endswith("/cancel") for each in proxy.requests))

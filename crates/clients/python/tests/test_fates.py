@@ -33,9 +33,9 @@ def attempt_in(case):
     attempt = Attempt(case["attempt"])
     if case["kind"] == "job":
         attempt.record = {"id": "1", "maxAttempts": case["sentLimit"]}
-        attempt.record |= {name: case[name] for name in ("unstarted", "hasBackoff")}
+        attempt.record |= {name: case[name] for name in ("unstarted", "hasBackoff", "keepsRetrying")}
         attempt.started = 1
-        attempt.apply_queue_limit(case["queueLimit"])
+        attempt.apply_queue_limit(case["queueLimit"], case["keepsRetrying"] is not None)
         if case["ended"] != "unknownJob":
             attempt.apply_declared_limit(case["declaredLimit"])
     attempt.interruption = INTERRUPTIONS.get(case["interrupted"])

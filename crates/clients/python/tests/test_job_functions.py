@@ -172,7 +172,9 @@ def test_a_workflow_and_the_jobs_that_it_adds_have_its_tenant(client, name):
 def test_a_job_backs_off_if_its_queue_has_no_dead_letter_queue(client, name):
     queue = client.message_queue(name)
     queue.create()
-    handle = queue.job(name="broken", max_attempts=1)(lambda job: 1 / 0).send()
+    queue.job(name="broken", max_attempts=1)(lambda job: 1 / 0)
+    # Only the worker knows the limit.
+    handle = queue.declare("broken")(lambda: None).send()
     with working(queue, retry_delay=60):
         wait_until(lambda: handle.status()["state"] == "waiting")
     assert handle.status()["attempts"] == 1
@@ -194,11 +196,9 @@ def test_send_options(client, queue):
 def test_what_no_retry_can_fix_is_dead_lettered_at_once(client, queue):
     @queue.job
     def bad(job, kind: str):
-        if kind == "progress":
-            job.progress("x" * 4096)
         return {"large": "x" * 1048575, "fits": "x" * 1048574, "object": object(), "nan": float("nan")}[kind]
 
-    expected = {"large": "payload_too_large", "progress": "payload_too_large", "object": "not JSON"}
+    expected = {"large": "payload_too_large", "object": "not JSON"}
     handles = {bad.send(kind): text for kind, text in {**expected, "nan": "not JSON"}.items()}
     for body in [{"kind": 1}, {}, {"kind": "a", "more": 1}, []]:
         handles[client.job(queue.send(body, attributes={"job": "bad"}, keep=60).job_id)] = "invalid arguments"

@@ -7,6 +7,7 @@ import functools
 import inspect
 import itertools
 import json
+import logging
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -23,7 +24,7 @@ from ._retries import Backoff
 from ._send import MessageSendOptions, check_names
 from ._transport import before_call
 from ._worker import check_on_timeout
-from ._worker.outcomes import Failed, check_handler, check_result
+from ._worker.outcomes import Failed, UnknownJob, check_handler, check_result
 from ._workflows import AsyncJobHandle, JobCall
 
 if TYPE_CHECKING:
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
     from . import _wire as wire
     from ._async import AsyncClient
     from ._sync import Client
+
+_log = logging.getLogger("laneway.jobs")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -81,6 +84,8 @@ class JobOptions(RetryOptions, total=False):
 
 class BaseJob(Generic[C]):
     """What the blocking and the asyncio `Job` share. `C` is the client."""
+
+    _has_dropped_progress = False
 
     def __init__(
         self,
@@ -144,10 +149,19 @@ class BaseJob(Generic[C]):
         return self._message is not None and self._message.lease_lost
 
     def progress(self, value: object) -> None:
-        """Saves up to 4 KiB of JSON in the background. Raises `JobCancelled` if the job is `cancelled`."""
+        """Saves up to 4 KiB of JSON in the background. Raises `JobCancelled` if the job is `cancelled`.
+
+        A value that is larger, or is not JSON, is dropped with a warning.
+        """
         if self.cancelled:
             raise JobCancelled
-        text = encode_progress(value)
+        try:
+            text = encode_progress(value)
+        except DeadLetter as error:
+            if not self._has_dropped_progress:
+                self._has_dropped_progress = True
+                _log.warning("dropped progress of the job %r (id %s): %s", self.name, self.id, error)
+            return
         self.last_progress = json.loads(text)
         if self._report and self._message and self._message._attempt.record:
             self._report(self._message, text)
@@ -191,7 +205,7 @@ def function_for(message: Message, jobs: Mapping[str, Declared[...]]) -> Declare
 
 def unknown_job(name: str) -> Failed:
     # A newer worker may know it.
-    return Failed("nack", f"unknown job {json.dumps(name[:200])}")
+    return UnknownJob("nack", f"unknown job {json.dumps(name[:200])}")
 
 
 def step_jobs(calls: Mapping[str, JobCall]) -> list[_workflows.StepJob]:
@@ -229,7 +243,7 @@ class Declared(Generic[P]):
     """What the blocking and the asyncio job function share."""
 
     _is_async: bool
-    # Without a dead-letter queue, it is cancelled after its last attempt. Other jobs keep retrying there.
+    # Without a dead-letter queue, it is cancelled after its last attempt. Others may keep retrying there.
     _always_ends = False
 
     def __init__(
@@ -330,7 +344,9 @@ class Declared(Generic[P]):
 
     def _set_limits(self, message: Message) -> None:
         attempt = message._attempt
-        attempt.can_dead_letter |= self._always_ends and bool(attempt.record)
+        if self._always_ends and attempt.record:
+            attempt.can_dead_letter = True
+            attempt.last_attempt = attempt.record.get("maxAttempts") or attempt.last_attempt
         attempt.backoff = self._retries.get("backoff")
         attempt.apply_declared_limit(self._attempts_max)
 

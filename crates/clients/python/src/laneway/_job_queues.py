@@ -63,7 +63,10 @@ def _is_refusal(error: LanewayError) -> bool:
 def deletion_risk(info: Mapping[str, Any]) -> str | None:
     """The end of a warning, if the queue deletes jobs that a setting would keep."""
     if not info["redrive"]:
-        return "has no dead-letter queue, so failing jobs keep retrying, and its retention deletes jobs"
+        return (
+            "has no dead-letter queue, so failing jobs keep retrying unless they were sent with max_attempts "
+            "at feature level 9, and its retention deletes jobs"
+        )
     if (
         info.get("deadLetterOnRetention")
         or info.get("deadLetterOnExpiry")

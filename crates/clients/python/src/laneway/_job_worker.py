@@ -12,13 +12,13 @@ from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import parse_qsl, quote_plus, urlencode
 
 import msgspec
 
 from . import _job_queues, _job_schedules, _logs
 from ._errors import LanewayError, Postpone
-from ._job_functions import Declared, function_for
+from ._job_functions import OTHER_TASKS, Declared, function_for
 from ._job_log import DeliveryLog
 from ._message import Message
 from ._starts import Starts
@@ -44,6 +44,9 @@ _CANCEL_AGAIN_SECONDS = 60
 # The broker's limits for the header with the declared attempts.
 _DECLARED_NAMES_MAX = 32
 _DECLARED_BYTES_MAX = 2048
+_NAMES_BYTES_MAX = 4096
+# The unknown jobs that a worker warns of.
+_UNKNOWN_NAMES_MAX = 100
 # The broker marks no job with fewer attempts for prefetch, if it knows the limit.
 _PREFETCH_ATTEMPTS_MIN = 5
 # Progress that is refused this often in a row is dropped, so that a full node can still finish its jobs.
@@ -63,6 +66,8 @@ class JobSource(MessageSource):
         self.attempts_max: int | None = None
         self.prunes_schedules = False
         self._lease = 0
+        self._unknown_names: set[str] = set()
+        self._has_warned_of_retries = False
         # The progress that is still to be sent. It is empty if only the job's log is.
         self._progress: dict[Message, bytes] = {}
         # Keeps a failure, or newer progress, from overtaking a request with progress.
@@ -76,6 +81,8 @@ class JobSource(MessageSource):
         self._headers = self._headers | {"x-laneway-confirms-start": "1"}
         if declared := _declared_attempts(self._jobs):
             self._headers["x-laneway-job-attempts"] = declared
+        if names := _declared_names(self._jobs):
+            self._job_names = {"x-laneway-job-names": names}
         named = dict(parse_qsl(declared))
         limits = [job._attempts_max for name, job in list(self._jobs.items()) if name not in named]
         self.prefetches_jobs = all(each >= _PREFETCH_ATTEMPTS_MIN for each in limits if each)
@@ -104,7 +111,17 @@ class JobSource(MessageSource):
             others = iter((await self.exchange(rest, 0, lease, 0, False))[0] if rest else ())
             return [deferred.get(each) or next(others) for each in settlements], []
         messages: list[Message] = []
-        if settlements and settlements[0].verb == "dead-letter" and await self._lacks_dead_letter_queue():
+        unlimited = [
+            each
+            for each in settlements
+            if each.verb == "dead-letter" and not each.message._attempt.has_broker_limit
+        ]
+        if 0 < len(unlimited) < len(settlements):
+            results: dict[Settlement, LanewayError | None] = {}
+            for part in (unlimited, [each for each in settlements if each not in unlimited]):
+                results.update(zip(part, (await self.exchange(part, 0, lease, 0, False))[0], strict=True))
+            return [results[each] for each in settlements], []
+        if unlimited and await self._lacks_dead_letter_queue(unlimited):
             # The nack stores the error, which the cancellation keeps.
             settlements = [replace(each, verb="nack", delay=_CANCEL_SECONDS) for each in settlements]
             rejections, _ = await super().exchange(settlements, 0, lease, 0, one_per_group)
@@ -117,13 +134,36 @@ class JobSource(MessageSource):
         for settlement, rejection in zip(settlements, rejections, strict=True):
             if settlement.message._attempt.started and not (rejection and is_undecided(rejection)):
                 _log_attempt(settlement, rejection)
+                if settlement.verb == "nack" and not rejection and not unlimited:
+                    self._warn_once(settlement)
         return rejections, messages
 
-    async def _lacks_dead_letter_queue(self) -> bool:
+    def _warn_once(self, failure: Settlement) -> None:
+        name = failure.message.attributes.get("job", "")[:200]
+        if failure.is_unknown_job:
+            if name not in self._unknown_names and len(self._unknown_names) < _UNKNOWN_NAMES_MAX:
+                self._unknown_names.add(name)
+                _log.warning(
+                    "this worker of %r does not know the job %r; if another service declares it, give each "
+                    "service its own queue",
+                    self.queue,
+                    name,
+                )
+        elif failure.message._attempt.record.get("keepsRetrying") and not self._has_warned_of_retries:
+            self._has_warned_of_retries = True
+            _log.warning(
+                "the job %r keeps retrying, because its queue has no dead-letter queue; add one with "
+                "`laneway ctl queue update %s --dlq QUEUE`",
+                name,
+                self.queue,
+            )
+
+    async def _lacks_dead_letter_queue(self, settlements: Sequence[Settlement]) -> bool:
+        keep_retrying = all(each.message._attempt.record.get("keepsRetrying") for each in settlements)
         # It may have got one since, and a cancellation would delete the dead letter.
-        if self.attempts_max == 0:
+        if self.attempts_max == 0 or keep_retrying:
             await self._read_queue()
-        return self.attempts_max == 0
+        return keep_retrying if self.attempts_max is None else self.attempts_max == 0
 
     async def cancel(self, message: Message) -> bool:
         """Makes one attempt. After a failure, the job's next delivery leads to another."""
@@ -239,6 +279,11 @@ def _declared_attempts(jobs: Mapping[str, Declared[...]]) -> str:
     return f"{text}&"[: _DECLARED_BYTES_MAX + 1].rpartition("&")[0]
 
 
+def _declared_names(jobs: Mapping[str, Declared[...]]) -> str:
+    text = "&".join(quote_plus(name, errors="replace") for name in sorted(jobs) if name != OTHER_TASKS)
+    return f"{text}&"[: _NAMES_BYTES_MAX + 1].rpartition("&")[0]
+
+
 def _outcome(verb: Verb) -> str:
     match verb:
         case "ack":
@@ -311,7 +356,7 @@ class JobRunner:
     def _start(self, message: Message) -> asyncio.Future[None]:
         attempt = message._attempt
         self._loop, attempt.started = asyncio.get_running_loop(), monotonic()
-        attempt.apply_queue_limit(self.source.attempts_max)
+        attempt.apply_queue_limit(self.source.attempts_max, bool(self.source.hints.get("takesReasons")))
         try:
             job = function_for(message, self._jobs)
         except Failed as failure:

@@ -56,15 +56,16 @@ class JobSupport:
     def _supported(self, retries: Mapping[str, Any]) -> dict[str, Any]:
         if not self.has_level_5:
             return {}
-        # Without a dead-letter queue a job keeps retrying, so no worker may take an attempt for its last.
+        # Below level 9, a job keeps retrying without a dead-letter queue, so no attempt is its last.
         return {
             name: value for name, value in retries.items() if name != "maxAttempts" or self._can_dead_letter
         }
 
     async def read(self) -> None:
         try:
-            self.has_level_5 = self.has_level_5 or await self._level() >= 5
-            self._can_dead_letter = self.has_level_5 and await self._has_dead_letter_queue()
+            level = await self._level()
+            self.has_level_5 |= level >= 5
+            self._can_dead_letter = level >= 9 or (self.has_level_5 and await self._has_dead_letter_queue())
         except LanewayError as error:
             self._error, self._failed_at = error, monotonic()
             raise

@@ -35,7 +35,7 @@ from ._job_functions import AsyncJobFunction, Declared, Report, function_for
 from ._job_worker import JobRunner, pauses_or_purges
 from ._logs import set_up_logging
 from ._message import Flag, Message
-from ._worker.outcomes import SHUTDOWN, Failed, conclude
+from ._worker.outcomes import SHUTDOWN, Failed, UnknownJob, conclude
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -55,7 +55,7 @@ _START_FOLDER = os.getcwd()
 
 
 # What the parent has worked out for an attempt.
-_SHARED = ("record", "attempts_max", "last_attempt", "backoff", "can_dead_letter")
+_SHARED = ("record", "attempts_max", "last_attempt", "backoff", "can_dead_letter", "has_broker_limit")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -217,7 +217,8 @@ class ProcessRunner(JobRunner):
         self._reuse_or_end(child, outcome["memory"])
         if failure := outcome.get("failure"):
             verb, text, delay, details = failure
-            raise Failed(verb, text, delay, details and ErrorDetails(*details), is_logged=True)
+            kind = UnknownJob if outcome.get("is_unknown_job") else Failed
+            raise kind(verb, text, delay, details and ErrorDetails(*details), is_logged=True)
         message._attempt.result = outcome["result"].encode()
 
     async def _cancel_in_child(self, child: _Child, message: Message) -> None:
@@ -417,7 +418,8 @@ def _attempt(
         # Only this process has the exception, for an error tracker.
         failure = conclude(message, error, None, message.lease_lost)
         details = failure.details and dataclasses.astuple(failure.details)
-        return {"failure": [failure.verb, failure.error, failure.delay, details]}
+        fields = [failure.verb, failure.error, failure.delay, details]
+        return {"failure": fields, "is_unknown_job": failure.is_unknown_job}
     finally:
         # A later job may get this process killed.
         with contextlib.suppress(OSError, ValueError):

@@ -59,7 +59,7 @@ _BACKOFF_MAX = 2.0
 _NO_BROKER = "start a broker with `laneway dev`, or set LANEWAY_URL to the address of one"
 
 # An idle worker repeats these for ever, so HTTP instrumentation makes no spans of them.
-_UNTRACED_PATH = re.compile(r"/v1/queues/[^/]+/receive|/api/v1/pop/|/v1/routing")
+_UNTRACED_PATH = re.compile(r"/v1/queues/[^/]+/(?:receive|watch)|/api/v1/pop/|/v1/routing")
 _UNRESERVED = re.compile(r"[\w.-]*", re.ASCII)
 _QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
 
@@ -303,11 +303,12 @@ class Transport:
         is_idempotent: bool = True,
         wait: float = 0,
         is_optional: bool = False,
+        is_hint: bool = False,
     ) -> Any:
         """Makes one attempt of at most `seconds`, and returns the JSON body or `None`.
 
         If it `is_idempotent`, it fails as soon as the client leaves its node. If the route `is_optional`,
-        a proxy may hide it, so a proxy's 404 is final.
+        a proxy may hide it, so a proxy's 404 is final. If it `is_hint`, the node's health ignores it.
         """
         if self.stand_in:
             self.check_usable()
@@ -315,8 +316,10 @@ class Transport:
             return await self.stand_in.request(method, path, body, **options)
         self.check_usable()
         node, pools = node or self.nodes.pick(), self._pools
-        pool = pools.acquire(node.endpoint)
         seconds = seconds or self.settings.timeout
+        if is_hint:
+            return await self._request_hint(node, method, path, body, seconds)
+        pool = pools.acquire(node.endpoint)
         cancellation = _Cancellation(seconds)
         attempt = Attempt(node, cancellation.request if is_idempotent else None, wait, (path, body))
         health: Health | None = None
@@ -354,6 +357,26 @@ class Transport:
             pools.release(pool)
         # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
         raise self._on_error(error, attempt, path)
+
+    async def _request_hint(
+        self, node: Node, method: str, path: str, body: bytes | None, seconds: float
+    ) -> Any:
+        pools, cancellation = self._pools, _Cancellation(seconds)
+        pool = pools.acquire(node.endpoint)
+        try:
+            status, _, content = await _round_trip(pool, node, method, path, body)
+            if status == 200:
+                return _json.decode(content)
+            error = _errors.of_response(status, _error_body(content))
+        except (asyncio.CancelledError, aiohttp.ClientError, OSError, ValueError) as cause:
+            is_cancelled = isinstance(cause, asyncio.CancelledError)
+            if is_cancelled and not (cancellation.is_requested and cancellation.withdraw()):
+                raise
+            error = UnavailableError(f"no valid response from {node.url}", "connection", None, True)
+        finally:
+            cancellation.timer.cancel()
+            pools.release(pool)
+        raise error
 
     def _on_error(self, error: LanewayError, attempt: Attempt, path: str) -> LanewayError:
         node, is_poll = attempt.node, attempt.is_poll

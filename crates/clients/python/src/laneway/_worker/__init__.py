@@ -18,8 +18,10 @@ from .._errors import RETRY_DELAY_MAX, LanewayError
 from .._message import Message, OnTimeout
 from .._transport import backoff
 from .batcher import BatchDispatcher, Batched
+from .cancels import CancelWatcher
 from .dispatcher import Dispatcher, StartHandler
 from .leases import Lease
+from .message_source import MessageSource
 from .outcomes import Failed, conclude
 from .planner import POLLS_MAX, Load, Planner, Request
 from .prefetch import JOB_WAIT_SECONDS_MAX, Prefetch
@@ -143,6 +145,11 @@ class AsyncWorker:
         self._dispatcher = (
             BatchDispatcher(handler, *arguments) if isinstance(handler, Batched) else Dispatcher(*arguments)
         )
+        self._cancels = (
+            CancelWatcher(source, self._watchable, self._renew_now)
+            if isinstance(source, MessageSource)
+            else None
+        )
         # The worker command sets this. It returns when the process is about to exit.
         self._before_exit: Callable[[], Awaitable[object]] | None = None
         self._cancel_timeout = CANCEL_SECONDS_DEFAULT
@@ -234,6 +241,9 @@ class AsyncWorker:
                 gate.remove(message)
             self._dispatcher.close()
             tasks = [pump, *self._open, *self._settler.retriers]
+            if self._cancels:
+                self._cancels.close()
+                tasks += self._cancels.tasks
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -251,6 +261,26 @@ class AsyncWorker:
         deadline = monotonic() + _POLL_SECONDS + _LATE_SECONDS
         while (self._open or self._settler.has_work) and monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_RELEASE_POLL_SECONDS)
+
+    def _watchable(self) -> dict[Message, float] | None:
+        if not self._leases or not self._source.hints.get("canWatch"):
+            return None
+        running = (batch for batch in self._dispatcher.running if not batch.lost.is_set())
+        firsts = {batch.messages[0]: batch.started for batch in running if batch.messages}
+        return {each: at for each, at in firsts.items() if each._attempt.record and self._is_renewed(each)}
+
+    def _is_renewed(self, message: Message) -> bool:
+        return message in self._leases and self._leases[message].holds(message)
+
+    async def _renew_now(self, ended: Sequence[Message]) -> None:
+        """A watch gives only a hint, so the renewal decides. After an error, the next watch repeats it."""
+        running = self._watchable() or {}
+        if messages := [each for each in ended if each in running]:
+            with contextlib.suppress(LanewayError):
+                rejections = await self._source.renew(messages, self._lease_seconds, self._request_timeout)
+                for message, rejection in zip(messages, rejections, strict=True):
+                    if rejection and not rejection.retryable and message in self._leases:
+                        self._leases[message].lose(message)
 
     async def _release_prefetched(self) -> None:
         """Returns when the broker has them again. With several handlers, more jobs would start anyway."""
@@ -428,6 +458,8 @@ class AsyncWorker:
             source.hints["mayPrefetch"],
             bool(source.hints.get("onePerGroup")),
         )
+        if self._cancels and source.hints.get("canWatch"):
+            self._cancels.wake()
         refused = gate.screen(messages) if source.isolates_suspects else set()
         if refused:
             self._pause_receives(_GIVE_BACK_PAUSE)

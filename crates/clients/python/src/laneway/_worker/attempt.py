@@ -20,6 +20,8 @@ class Attempt:
     attempts_max: int | None = None
     last_attempt: int | None = None
     can_dead_letter = True
+    # Whether the broker has said that a limit ends it.
+    has_broker_limit = False
     backoff: wire.RetryPolicy | None = None
     timeout: float | None = None
     on_timeout: OnTimeout | None = None
@@ -65,9 +67,13 @@ class Attempt:
         """The attempts that count towards `attempts_max`. A limit that the broker knows counts all."""
         return self.number - (0 if self.record.get("maxAttempts") else self.record.get("unstarted") or 0)
 
-    def apply_queue_limit(self, limit: int | None) -> None:
+    def apply_queue_limit(self, limit: int | None, has_level_9: bool = False) -> None:
         """`limit` is 0 without a dead-letter queue, and `None` if it is unknown."""
-        self.can_dead_letter = limit != 0
+        if self.record.get("keepsRetrying"):
+            self.can_dead_letter, self.last_attempt = False, None
+            return
+        self.has_broker_limit = has_level_9 and bool(self.record)
+        self.can_dead_letter = limit != 0 or self.has_broker_limit
         self.last_attempt = self.record.get("maxAttempts") or limit or None
 
     def apply_declared_limit(self, limit: int | None) -> None:

@@ -86,7 +86,7 @@ class Lease:
             self._expiry.cancel()
             self._renewal.cancel()
 
-    def _lose(self, message: Message) -> None:
+    def lose(self, message: Message) -> None:
         if self.holds(message):
             self.remove(message)
             self._on_lost(message)
@@ -101,7 +101,7 @@ class Lease:
         self.is_overdue = True
         for message in list(self._messages):
             if not message._attempt.outlasts_outage:
-                self._lose(message)
+                self.lose(message)
 
     def _due(self) -> float:
         """It counts from the start of the lease, because the loop may have been blocked since."""
@@ -131,4 +131,4 @@ class Lease:
                 self._expiry = self._loop.call_at(started + self._seconds, self._expire)
             for message, rejection in zip(messages, rejections, strict=True):
                 if rejection and not rejection.retryable:
-                    self._lose(message)
+                    self.lose(message)

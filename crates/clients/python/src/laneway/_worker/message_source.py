@@ -17,6 +17,7 @@ from .._message import Message
 from .._receives import Receives
 from .._transport import Transport, escape, in_halves
 from .attempt import Attempt
+from .outcomes import UNKNOWN_JOB
 from .source import NO_HINTS, WANT_HINTS, Rejections, Settlement, identity
 
 if TYPE_CHECKING:
@@ -24,8 +25,10 @@ if TYPE_CHECKING:
 
 # How soon a worker notices a change of its queue's retry policy.
 _RETRY_READ_SECONDS = 60
-# A request may get these for its logs alone.
+# A request may get these for its logs alone, or from an older cluster that has taken over.
 _LOG_REFUSALS = (400, 409, 413, 429, 507)
+_NEW_FIELDS = ("reason", "interrupted")
+_WATCH_SECONDS = 10
 
 
 class MessageSource:
@@ -40,6 +43,8 @@ class MessageSource:
         self.queue, self._transport = queue, transport
         self._path = f"/v1/queues/{escape(queue)}"
         self._headers = WANT_HINTS
+        # Only for receives and renewals.
+        self._job_names: dict[str, str] = {}
         self._receives = Receives()
         self._id = secrets.token_hex(8)
 
@@ -62,7 +67,9 @@ class MessageSource:
         if settlements and settlements[0].verb == "sleep":
             return await self._sleep(settlements), []
         if settlements and (not count or settlements[0].verb != "ack"):
-            return await self._settle(settlements[0].verb, [_entry(each) for each in settlements]), []
+            takes_reasons = bool(self.hints.get("takesReasons"))
+            entries = [_entry(each, takes_reasons) for each in settlements]
+            return await self._settle(settlements[0].verb, entries), []
         body: dict[str, object] = {"maxMessages": count, "visibilityTimeout": lease}
         if one_per_group:
             body["onePerGroup"] = True
@@ -78,7 +85,7 @@ class MessageSource:
                     "POST",
                     f"{self._path}/receive",
                     msgspec.json.encode(body | {field: acks} if acks else body),
-                    headers=self._headers | ids,
+                    headers=self._headers | self._job_names | ids,
                     seconds=wait + self._transport.settings.timeout,
                     wait=wait,
                     node=self._transport.nodes.after_current(offset),
@@ -108,6 +115,23 @@ class MessageSource:
         ]
         return await in_halves(changes, lambda part: self._settle("visibility", part, seconds))
 
+    async def watch(self, messages: Sequence[Message]) -> list[Message]:
+        """Waits for some of their deliveries to end, and returns those that seem to have."""
+        body: wire.WatchRequest = {
+            "receipts": [each._receipt for each in messages],
+            "waitTime": _WATCH_SECONDS,
+        }
+        response: wire.WatchResponse = await self._transport.request(
+            "POST",
+            f"{self._path}/watch",
+            msgspec.json.encode(body),
+            seconds=_WATCH_SECONDS + self._transport.settings.timeout,
+            is_hint=True,
+        )
+        # A proxy may have responded.
+        ended = response.get("ended") if isinstance(response, dict) else None
+        return [each for each in messages if isinstance(ended, list) and each._receipt in ended]
+
     async def _sleep(self, settlements: Sequence[Settlement]) -> Rejections:
         try:
             return await self._settle("sleep", [_entry(each) for each in settlements])
@@ -120,8 +144,9 @@ class MessageSource:
     async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
         def post(receipts: Sequence[object]) -> Awaitable[Any]:
             body = msgspec.json.encode({"receipts": receipts})
+            headers = self._headers | self._job_names if verb == "visibility" else self._headers
             return self._transport.request(
-                "POST", f"{self._path}/{verb}", body, headers=self._headers, seconds=seconds
+                "POST", f"{self._path}/{verb}", body, headers=headers, seconds=seconds
             )
 
         response: wire.SettleResponse = await _send(post, entries)
@@ -146,23 +171,37 @@ async def _send(request: Callable[[Sequence[object]], Awaitable[Any]], entries: 
     try:
         return await request(entries)
     except LanewayError as error:
-        if error.status not in _LOG_REFUSALS or (plain := list(map(_without_log, entries))) == list(entries):
+        names = ("log", *_NEW_FIELDS) if error.status == 400 else ("log",)
+        plain = [_without(names, each) for each in entries]
+        if error.status not in _LOG_REFUSALS or plain == list(entries):
             raise
     return await request(plain)
 
 
-def _without_log(entry: object) -> object:
-    if not isinstance(entry, dict) or "log" not in entry:
+def _without(names: Sequence[str], entry: object) -> object:
+    if not isinstance(entry, dict) or entry.keys().isdisjoint(names):
         return entry
-    rest = {name: value for name, value in entry.items() if name != "log"}
+    rest = {name: value for name, value in entry.items() if name not in names}
     return rest if len(rest) > 1 else rest["receipt"]
 
 
-def _entry(settlement: Settlement) -> object:
-    entry = _outcome(settlement)
-    if not (log := settlement.message._attempt.log):
+def _entry(settlement: Settlement, takes_reasons: bool = False) -> object:
+    entry, fields = _outcome(settlement), _reasons(settlement) if takes_reasons else {}
+    if log := settlement.message._attempt.log:
+        fields["log"] = log.take()
+    if not fields:
         return entry
-    return (entry if isinstance(entry, dict) else {"receipt": entry}) | {"log": log.take()}
+    return (entry if isinstance(entry, dict) else {"receipt": entry}) | fields
+
+
+def _reasons(settlement: Settlement) -> dict[str, object]:
+    attempt = settlement.message._attempt
+    if settlement.verb == "release" and attempt.record and attempt.interruption and not attempt.confirm_start:
+        return {"interrupted": True}
+    # Without a reason, the broker goes by the text.
+    if settlement.verb == "nack" and (settlement.error or "").startswith(UNKNOWN_JOB):
+        return {"reason": "unknownJob" if settlement.is_unknown_job else "error"}
+    return {}
 
 
 def _outcome(settlement: Settlement) -> object:

@@ -19,7 +19,7 @@ _jobs_log = logging.getLogger("laneway.jobs")
 
 _ERROR_CHARS_MAX = 1024
 
-# The broker gives back an attempt whose error starts like this.
+# The broker gives back an attempt whose error starts like this, unless the nack has another reason.
 UNKNOWN_JOB = 'unknown job "'
 # It does so until the job has had so many deliveries, unless its limit is a queue's that allows a retry.
 _UNKNOWN_DELIVERIES = 10
@@ -43,6 +43,10 @@ class Failed(Exception):
         self.verb, self.text, self.delay, self.details = verb, text, delay, details
 
 
+class UnknownJob(Failed):
+    """The worker has no function for the job's name."""
+
+
 def check_handler(handler: object) -> None:
     if not callable(handler):
         raise TypeError("the handler must be a function")
@@ -57,7 +61,7 @@ def check_result(result: object) -> None:
 
 
 def is_unknown_job(error: BaseException | None) -> bool:
-    return isinstance(error, Failed) and (error.text or "").startswith(UNKNOWN_JOB)
+    return isinstance(error, UnknownJob)
 
 
 class Fate(NamedTuple):
@@ -101,6 +105,9 @@ def decide(
         return fate
     is_spent = attempt.attempts_max and attempt.starts >= attempt.attempts_max
     if is_unknown_job(error):
+        # Only the broker knows whether another worker has declared it.
+        if attempt.has_broker_limit or attempt.record.get("keepsRetrying"):
+            return fate
         if last == 1 or attempt.record.get("maxAttempts"):
             last = max(last or 0, _UNKNOWN_DELIVERIES)
     elif fate.verb == "nack" and (is_spent or attempt.gives_up):
@@ -160,7 +167,8 @@ def conclude(
         is_described = isinstance(error, Failed) or (is_interrupted and fate.verb != "ack")
         with _sentry.scopes_of(message):
             _log_failure(message, fate, None if is_described else error)
-    return Settlement(message, fate.verb, fate.error, fate.delay, fate.details)
+    is_unknown = is_unknown_job(error) and (fate.error or "").startswith(UNKNOWN_JOB)
+    return Settlement(message, fate.verb, fate.error, fate.delay, fate.details, is_unknown_job=is_unknown)
 
 
 def _log_failure(message: Message, fate: Fate, error: BaseException | None) -> None:

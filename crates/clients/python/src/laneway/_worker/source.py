@@ -34,6 +34,7 @@ class Settlement:
     details: ErrorDetails | None = None
     failures: int = 0
     progress_refusals: int = 0
+    is_unknown_job: bool = False
 
     def retried(self) -> Settlement:
         return replace(self, failures=self.failures + 1)
