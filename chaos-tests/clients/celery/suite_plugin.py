@@ -26,7 +26,7 @@ NOT_RUN = {
 }
 # Celery 5.6 expects these to time out, but they must pass here.
 MUST_PASS = {"test_group_results_in_chain", "test_nested_chain_group_lone"}
-# Their tests of chains and chords skip themselves unless the backend is Redis. `-m redis_guard` selects those.
+# Their tests of chains and chords skip themselves without Redis. `-m redis_guard` selects those.
 GUARDED_FILES = {"test_canvas.py", "test_group_chains.py", "test_tasks.py"}
 
 
