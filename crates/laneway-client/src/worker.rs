@@ -27,8 +27,9 @@ mod suspects;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transaction;
+mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +80,8 @@ pub struct Worker {
     receive_headers: Vec<(&'static str, String)>,
     may_prefetch_jobs: bool,
     can_dead_letter: bool,
-    runs_named_jobs: bool,
+    /// Empty unless it is a worker for named jobs.
+    job_names: BTreeSet<String>,
     /// The queue is known to limit its messages in flight.
     limits_in_flight: bool,
     lost_receives: Arc<LostReceives>,
@@ -106,7 +108,7 @@ impl Queue {
             receive_headers: Vec::new(),
             may_prefetch_jobs: false,
             can_dead_letter: false,
-            runs_named_jobs: false,
+            job_names: BTreeSet::new(),
             limits_in_flight: false,
             lost_receives: Arc::default(),
             identity: None,
@@ -246,6 +248,10 @@ impl Worker {
         cluster
             .clone()
             .with_request_timeout(cluster.request_timeout.min(lease / 4))
+    }
+
+    fn runs_named_jobs(&self) -> bool {
+        !self.job_names.is_empty()
     }
 
     fn count_confirmed(&self, messages: usize) {

@@ -5,8 +5,10 @@ mod tests;
 
 use std::time::Duration;
 
+use laneway_wire::queues::NackReason;
+
 use super::Failure;
-use super::retries::Retries;
+use super::retries::{Retries, UNKNOWN_JOB};
 
 const RETRY_REASON: &str = "the handler asked for a retry";
 const POSTPONE_MAX: Duration = Duration::from_secs(3600);
@@ -19,8 +21,6 @@ pub(super) struct Attempt {
     pub(super) awaits_start: bool,
     /// A transaction of the handler has acknowledged it.
     pub(super) is_committed: bool,
-    /// The worker knows that its queue has no dead-letter queue.
-    pub(super) lacks_dead_letter_queue: bool,
 }
 
 pub(super) enum Ending {
@@ -37,6 +37,8 @@ pub(super) struct Fate {
     pub(super) settlement: Settlement,
     /// Whether its error is logged as a warning.
     pub(super) is_logged: bool,
+    /// It would be a dead letter if its queue could have any.
+    pub(super) is_spared: bool,
 }
 
 #[derive(Debug)]
@@ -44,7 +46,8 @@ pub(super) enum Settlement {
     Ack,
     /// Uses no attempt. The worker first holds the message for this time.
     Release(Option<Duration>),
-    Nack(String, Delay),
+    /// It has a reason only if the broker would otherwise go by the text.
+    Nack(String, Delay, Option<NackReason>),
     DeadLetter(String),
     Sleep(Duration),
 }
@@ -69,37 +72,49 @@ impl Attempt {
             Ending::Shutdown => self.interrupt("interrupted by shutdown"),
             Ending::LeaseLost => self.interrupt("the worker lost its lease"),
         };
-        let is_logged = match settlement {
-            Settlement::DeadLetter(_) => true,
-            Settlement::Nack(..) => is_error,
-            Settlement::Ack | Settlement::Release(_) | Settlement::Sleep(_) => false,
+        let is_dead = matches!(settlement, Settlement::DeadLetter(_));
+        let is_logged = is_dead || is_error && matches!(settlement, Settlement::Nack(..));
+        // The broker would deliver it again at once.
+        let settlement = match settlement {
+            Settlement::DeadLetter(error) if self.retries.keeps_retrying => self.nack(error, None),
+            settlement => settlement,
         };
         Fate {
             settlement,
             is_logged,
+            is_spared: is_dead && self.retries.keeps_retrying,
         }
     }
 
     fn fail(self, failure: Failure) -> Settlement {
-        let is_spent = self.retries.is_last_declared();
-        let backoff = if self.retries.has_backoff {
-            Delay::Sender
-        } else {
-            Delay::Worker
-        };
-        let (error, delay, is_final) = match failure {
+        let (error, delay) = match failure {
             Failure::Postpone(delay) => return Settlement::Release(Some(delay.min(POSTPONE_MAX))),
             Failure::Sleep(delay) => return Settlement::Sleep(delay),
-            Failure::Error(error) => (error, backoff, is_spent),
-            Failure::RetryAfter(delay) => (RETRY_REASON.to_owned(), Delay::Handler(delay), is_spent),
-            Failure::DeadLetter(reason) => (reason, backoff, true),
+            Failure::DeadLetter(reason) => return Settlement::DeadLetter(reason),
+            Failure::Error(error) => (error, None),
+            Failure::RetryAfter(delay) => (RETRY_REASON.to_owned(), Some(delay)),
         };
-        // Without a dead-letter queue, the broker would deliver a rejected job again at once.
-        if is_final && !self.lacks_dead_letter_queue {
+        // A job that comes back anyway keeps the delay that it asked for.
+        if self.retries.is_last_declared() && !(self.retries.keeps_retrying && delay.is_some()) {
             Settlement::DeadLetter(error)
         } else {
-            Settlement::Nack(error, delay)
+            self.nack(error, delay)
         }
+    }
+
+    fn nack(self, error: String, requested: Option<Duration>) -> Settlement {
+        let delay = match requested {
+            Some(delay) => Delay::Handler(delay),
+            None if self.retries.has_backoff => Delay::Sender,
+            None => Delay::Worker,
+        };
+        let reason = if self.retries.is_unknown {
+            NackReason::UnknownJob
+        } else {
+            NackReason::Error
+        };
+        let reason = error.starts_with(UNKNOWN_JOB).then_some(reason);
+        Settlement::Nack(error, delay, reason)
     }
 
     /// An interruption uses no attempt, unless the job must not run twice.
@@ -115,7 +130,7 @@ impl Attempt {
 impl Settlement {
     pub(super) fn error(&self) -> Option<&str> {
         match self {
-            Self::Nack(error, _) | Self::DeadLetter(error) => Some(error),
+            Self::Nack(error, ..) | Self::DeadLetter(error) => Some(error),
             Self::Ack | Self::Release(_) | Self::Sleep(_) => None,
         }
     }

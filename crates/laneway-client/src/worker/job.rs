@@ -28,7 +28,8 @@ const LOG_DELAY: Duration = Duration::from_millis(100);
 /// A page of added jobs ends with the job that reaches this size, well below the broker's 16 MiB.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// A running job. If it is cancelled, its handler's future is dropped at the next renewal or progress.
+/// A running job. If it is cancelled, its handler's future is dropped within about a second, or below feature
+/// level 9 at the next renewal or progress.
 #[derive(Clone, Debug)]
 pub struct Job(Message);
 
@@ -60,8 +61,8 @@ impl Job {
         self.record()?.step.as_deref()
     }
 
-    /// Its tenant or FIFO group. Pass it to [`NewMessage::lane`](crate::NewMessage::lane), so that a follow-up
-    /// job obeys the same pause and limits.
+    /// Its tenant or FIFO group. Pass it to [`NewMessage::lane`](crate::NewMessage::lane), so that a
+    /// follow-up job obeys the same pause and limits.
     pub fn group(&self) -> Option<&str> {
         self.0.lane()
     }
@@ -84,11 +85,21 @@ impl Job {
             .transpose()
     }
 
-    /// Reports progress of up to 4 KiB, without waiting. Return its error, which dead-letters the job.
+    /// Reports progress of up to 4 KiB, without waiting. It never fails: a larger value, or one that is not
+    /// JSON, is dropped with a warning.
     ///
     /// The latest value is sent at most once a second, and once more when the attempt ends.
     pub fn progress(&self, value: &(impl Serialize + ?Sized)) -> Result<(), Failure> {
-        let (value, lease) = (encode("progress", value, PROGRESS_BYTES_MAX)?, &self.0.lease);
+        let (lease, index) = (&self.0.lease, self.0.index);
+        let value = match encode("progress", value, PROGRESS_BYTES_MAX) {
+            Ok(value) => value,
+            Err(error) => {
+                if lease.reports.values().dropped_progress.replace(index) != Some(index) {
+                    tracing::warn!(queue = %self.0.queue(), id = self.stable_id(), error, "progress was dropped");
+                }
+                return Ok(());
+            }
+        };
         // A clone may outlive its handler.
         if self.0.index >= lease.handled.load(SeqCst) {
             let mut values = lease.reports.values();
@@ -187,7 +198,8 @@ impl Job {
     /// Leaves the result for the ack.
     pub(super) fn finish(&self, result: &impl Serialize) -> Result<(), Failure> {
         if self.record().is_some() {
-            let result = encode("result", result, RESULT_BYTES_MAX)?;
+            // Another attempt would only produce the same value.
+            let result = encode("result", result, RESULT_BYTES_MAX).map_err(Failure::DeadLetter)?;
             let mut values = self.0.lease.reports.values();
             if result.get() != "null" {
                 values.results.insert(self.0.index, result);
@@ -227,14 +239,12 @@ impl Job {
     }
 }
 
-/// Another attempt would only produce the same value, so both errors dead-letter the job.
-fn encode(what: &str, value: &(impl Serialize + ?Sized), bytes_max: usize) -> Result<Box<RawValue>, Failure> {
-    let value =
-        to_json(value).map_err(|error| Failure::DeadLetter(format!("the {what} is not JSON: {error}")))?;
+fn encode(what: &str, value: &(impl Serialize + ?Sized), bytes_max: usize) -> Result<Box<RawValue>, String> {
+    let value = to_json(value).map_err(|error| format!("the {what} is not JSON: {error}"))?;
     match value.get().len() {
-        bytes if bytes > bytes_max => Err(Failure::DeadLetter(format!(
+        bytes if bytes > bytes_max => Err(format!(
             "payload_too_large: the {what} has {bytes} bytes, and the limit is {bytes_max}"
-        ))),
+        )),
         _ => Ok(value),
     }
 }

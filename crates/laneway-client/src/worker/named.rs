@@ -1,11 +1,13 @@
 //! A worker that chooses each message's handler by the job's name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{BoxFuture, TryFutureExt, ready};
-use laneway_wire::failover::{CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX};
+use laneway_wire::failover::{
+    CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX, JOB_NAMES_BYTES_MAX, JOB_NAMES_HEADER,
+};
 use laneway_wire::limits::PREFETCH_ATTEMPTS_MIN;
 use laneway_wire::queues::{OnExhausted, QueueInfo};
 use serde::Serialize;
@@ -22,6 +24,9 @@ use crate::{LanewayError, NamedJob};
 
 /// Proxies limit the size of a header.
 const LIMITS_BYTES_MAX: usize = 2_048;
+
+/// How many unknown names a worker warns of.
+const UNKNOWN_NAMES_MAX: usize = 100;
 
 /// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can
 /// take it.
@@ -138,25 +143,33 @@ impl JobWorker {
             worker.limits_in_flight = limits.max_in_flight.or(per_key).is_some();
         }
         worker.can_dead_letter = can_dead_letter;
-        worker.runs_named_jobs = true;
+        worker.job_names = handlers.keys().cloned().collect();
         // The broker's hints allow prefetching here, but a crash would use up the limited attempts.
         if !can_dead_letter && !std::mem::take(&mut worker.attempt_limits).is_empty() {
             worker.prefetch.get_or_insert(0);
         }
         worker.receive_headers = receive_headers(&worker.attempt_limits);
+        worker
+            .receive_headers
+            .push((JOB_NAMES_HEADER, names_header(&worker.job_names)));
         worker.may_prefetch_jobs = worker.prefetch.is_none() && low_limits_fit(&worker.attempt_limits);
+        let unknown_names = Mutex::default();
         let dispatch = move |message: Message| {
+            let keeps_retrying = !can_dead_letter && message.content.retries(&message.lease).keeps_retrying;
             let name = message
                 .attributes()
                 .get(NAME_ATTRIBUTE)
                 .map_or("", String::as_str);
             let handling = match handlers.get(name) {
                 Some(handler) => handler(message),
-                None => fail(Failure::Error(format!("{UNKNOWN_JOB}{name:?}"))),
+                None => {
+                    warn_of_unknown_name(&unknown_names, message.queue(), name);
+                    fail(Failure::Error(format!("{UNKNOWN_JOB}{name:?}")))
+                }
             };
             handling.map_err(move |failure| match failure {
                 // It will be retried, and middleware sees it as such.
-                Failure::DeadLetter(reason) if !can_dead_letter => Failure::Error(reason),
+                Failure::DeadLetter(reason) if keeps_retrying => Failure::Error(reason),
                 failure => failure,
             })
         };
@@ -191,6 +204,28 @@ fn receive_headers(limits: &BTreeMap<String, u32>) -> Vec<(&'static str, String)
     headers
 }
 
+/// The whole names that fit.
+fn names_header(names: &BTreeSet<String>) -> String {
+    let mut form = String::new();
+    for name in names {
+        let mut part = String::from(if form.is_empty() { "" } else { "&" });
+        push_encoded(&mut part, name);
+        if form.len() + part.len() <= JOB_NAMES_BYTES_MAX {
+            form += &part;
+        }
+    }
+    form
+}
+
+fn warn_of_unknown_name(warned: &Mutex<BTreeSet<String>>, queue: &str, name: &str) {
+    // The broker reads no more of a name.
+    let name = &name[..name.floor_char_boundary(128)];
+    let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned.len() < UNKNOWN_NAMES_MAX && warned.insert(name.to_owned()) {
+        tracing::warn!(%queue, job = ?name, "this worker does not know the job; if another service declares it, give each service its own queue");
+    }
+}
+
 /// Whether the header has every limit that forbids prefetch, even if each byte of the names is escaped.
 fn low_limits_fit(limits: &BTreeMap<String, u32>) -> bool {
     let low = limits.iter().filter(|(_, limit)| **limit < PREFETCH_ATTEMPTS_MIN);
@@ -201,7 +236,7 @@ fn low_limits_fit(limits: &BTreeMap<String, u32>) -> bool {
 fn warn_of_deletion(queue: &QueueInfo) {
     let moves = queue.dead_letter_on_retention || queue.dead_letter_on_expiry;
     if queue.redrive.is_none() {
-        tracing::warn!(queue = %queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying, and its retention deletes jobs");
+        tracing::warn!(queue = %queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying unless they were sent with max_attempts at feature level 9, and its retention deletes jobs");
     } else if !moves && queue.on_exhausted != Some(OnExhausted::Park) {
         tracing::warn!(
             queue = %queue.name,
@@ -233,6 +268,12 @@ fn fail(failure: Failure) -> BoxFuture<'static, Result<(), Failure>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_header_of_names_has_only_whole_names() {
+        let names = ["b &", "a", &"c".repeat(JOB_NAMES_BYTES_MAX), "d"];
+        assert_eq!(names_header(&names.map(str::to_owned).into()), "a&b%20%26&d");
+    }
 
     #[test]
     fn the_header_has_the_lowest_limits_that_fit() {

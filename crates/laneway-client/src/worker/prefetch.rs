@@ -227,8 +227,8 @@ impl Prefetch {
     }
 }
 
-/// Lets a worker's only handler send the prefetched jobs back before it pauses or purges their queue. They are
-/// in flight, so they would start all the same.
+/// Lets a worker's only handler send the prefetched jobs back before it pauses or purges their queue. They
+/// are in flight, so they would start all the same.
 pub(crate) struct Recall {
     worker: Arc<Worker>,
     /// Set until the handler ends. Meanwhile the worker receives nothing, and releases what waits.
@@ -240,7 +240,7 @@ pub(crate) struct Recall {
 impl Recall {
     /// `None` for plain messages, and for a prefetch that the user has chosen.
     pub(super) fn new(worker: &Arc<Worker>) -> Option<Arc<Self>> {
-        (worker.runs_named_jobs && worker.prefetch.is_none()).then(|| {
+        (worker.runs_named_jobs() && worker.prefetch.is_none()).then(|| {
             Arc::new(Self {
                 worker: Arc::clone(worker),
                 is_on: watch::Sender::new(false),

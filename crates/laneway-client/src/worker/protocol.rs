@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use laneway_wire::failover::JOB_NAMES_HEADER;
 use laneway_wire::limits::LANES_PER_POP_MAX;
 use laneway_wire::queues::{
     Attributes, Deliveries, Delivery, DeliveryLog, JobAck, JobReceiveRequest, ProgressChange, SettleResponse,
@@ -264,6 +265,11 @@ impl Worker {
             return Box::pin(self.sleep(&client, item, *delay)).await;
         }
         item["error"] = reason(failure).into();
+        if let Settlement::Nack(.., Some(reason)) = failure
+            && lease.hints.takes_reasons
+        {
+            item["reason"] = reason.as_str().into();
+        }
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).min(SECONDS_MAX).into();
         }
@@ -297,6 +303,11 @@ impl Worker {
     /// Renews the leases of one response, and marks those that have ended as lost.
     pub(super) async fn renew(&self, mut client: Client, leases: &[&Lease]) -> Result<(), LanewayError> {
         client.worker = self.identity();
+        let names = self
+            .receive_headers
+            .iter()
+            .filter(|(name, _)| *name == JOB_NAMES_HEADER);
+        client.headers.extend(names.cloned());
         let Some(first) = leases.first() else {
             return Ok(());
         };
@@ -451,12 +462,16 @@ impl Worker {
 impl Lease {
     fn release_item(&self, index: usize, delay: Option<Duration>) -> Value {
         let log = self.reports.log(index);
-        if log.is_none() && delay.is_none() {
+        let is_interrupted = self.hints.takes_reasons && self.reports.values().interrupted == Some(index);
+        if log.is_none() && delay.is_none() && !is_interrupted {
             return json!(self.receipts[index]);
         }
         let mut item = item_of(&self.receipts[index], log);
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).into();
+        }
+        if is_interrupted {
+            item["interrupted"] = true.into();
         }
         item
     }

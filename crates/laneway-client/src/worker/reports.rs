@@ -27,6 +27,10 @@ pub(super) struct Values {
     pub(super) is_progress_sent: bool,
     /// The latest request with progress, which may outlive its handler. It holds the lease.
     pub(super) progress_request: Option<Shared<BoxFuture<'static, ()>>>,
+    /// The last job that was warned of a dropped progress.
+    pub(super) dropped_progress: Option<usize>,
+    /// The job whose handler was dropped after it had started.
+    pub(super) interrupted: Option<usize>,
     pub(super) confirmation: Option<Confirmation>,
 }
 

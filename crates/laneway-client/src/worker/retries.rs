@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::message::{Content, Lease};
 use super::run::Shared;
-use super::{Failure, SECONDS_MAX, Worker};
+use super::{Failure, SECONDS_MAX};
 use crate::failover::jittered;
 use crate::handle::Kind;
 use crate::jobs::named::NAME_ATTRIBUTE;
@@ -33,13 +33,24 @@ pub(super) struct Retries {
     /// The broker applies the job's own backoff.
     pub(super) has_backoff: bool,
     pub(super) needs_confirmation: bool,
+    /// No limit ends the job, so the broker would take its dead letter for a nack.
+    pub(super) keeps_retrying: bool,
+    /// The worker has no handler for the job's name.
+    pub(super) is_unknown: bool,
 }
 
 impl Content {
-    pub(super) fn retries(&self, worker: &Worker) -> Retries {
-        let name = self.attributes.get(NAME_ATTRIBUTE);
+    pub(super) fn retries(&self, lease: &Lease) -> Retries {
+        let (worker, name) = (&lease.worker, self.attributes.get(NAME_ATTRIBUTE));
         let declared_limit = name.and_then(|name| worker.attempt_limits.get(name));
-        Retries::new(self.attempt, self.job.as_deref(), declared_limit.copied())
+        let mut retries = Retries::new(self.attempt, self.job.as_deref(), declared_limit.copied());
+        if worker.runs_named_jobs() {
+            // From feature level 9, the broker says so for each job.
+            let is_told = lease.hints.takes_reasons && self.job.is_some();
+            retries.keeps_retrying |= !is_told && !worker.can_dead_letter;
+            retries.is_unknown = name.is_none_or(|name| !worker.job_names.contains(name));
+        }
+        retries
     }
 }
 
@@ -53,6 +64,8 @@ impl Retries {
             declared_limit: declared_limit.filter(|_| sent_limit.is_none()),
             has_backoff: job.is_some_and(|job| job.has_backoff),
             needs_confirmation: job.is_some_and(|job| job.confirm_start),
+            keeps_retrying: job.is_some_and(|job| job.keeps_retrying),
+            is_unknown: false,
         }
     }
 
@@ -65,7 +78,7 @@ impl Retries {
     pub(super) fn exhausted(self) -> Option<Failure> {
         let limit = self
             .declared_limit
-            .filter(|limit| self.starts > (*limit).max(1))?;
+            .filter(|limit| self.starts > (*limit).max(1) && !self.keeps_retrying)?;
         Some(Failure::DeadLetter(format!(
             "no attempts left: the job allows {limit}"
         )))
@@ -83,12 +96,11 @@ impl Retries {
 
 impl Shared {
     /// The delay after an error, unless the broker chooses it.
-    pub(super) async fn backoff(&self, lease: &Lease, retries: Retries, error: &str) -> Option<Duration> {
+    pub(super) async fn backoff(&self, lease: &Lease, retries: Retries) -> Option<Duration> {
         let worker = &self.worker;
         // A short delay would use up the deliveries of an unknown job before a deploy can bring its handler.
-        let replaces_default = worker.retry_delay.is_some()
-            && worker.queue.kind == Kind::Message
-            && !error.starts_with(UNKNOWN_JOB);
+        let replaces_default =
+            worker.retry_delay.is_some() && worker.queue.kind == Kind::Message && !retries.is_unknown;
         let applies = lease.hints.needs_backoff || replaces_default && self.has_default_policy().await;
         applies.then(|| backoff(worker.first_retry_delay(), retries.attempt))
     }

@@ -2,8 +2,8 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -22,6 +22,7 @@ use super::prefetch::{JOB_WAIT_MAX, RECALL, Recall, Usage};
 use super::protocol::{Ack, Run};
 use super::retries::Retries;
 use super::suspects::{Admission, Guard, Isolation};
+use super::watch::Watcher;
 use super::{Failure, Message, SECONDS_MAX, Worker};
 use crate::handle::Kind;
 use crate::{Client, LanewayError, Next};
@@ -70,6 +71,8 @@ pub(super) struct Shared {
     pub(super) handling: Handling,
     pub(super) slots: Arc<Slots>,
     pub(super) recall: Option<Arc<Recall>>,
+    pub(super) watcher: Watcher,
+    pub(super) has_warned_of_retries: AtomicBool,
     /// Counts the calls of the handler that have ended.
     pub(super) finished: AtomicUsize,
     pub(super) phase: watch::Sender<Phase>,
@@ -333,7 +336,7 @@ impl Runner {
     ) -> impl Future<Output = Result<(), LanewayError>> {
         let retries: Vec<_> = contents
             .iter()
-            .map(|content| content.retries(&self.shared.worker))
+            .map(|content| content.retries(&self.lease))
             .collect();
         let messages = contents
             .into_iter()
@@ -448,7 +451,7 @@ impl Runner {
             if is_late || is_excess || *lost.borrow() || *shared.phase.borrow() > Phase::Running {
                 break;
             }
-            self.retries = content.retries(&shared.worker);
+            self.retries = content.retries(&lease);
             if let Some(failure) = self.retries.exhausted() {
                 return Some(self.decide(Ending::Failed(failure), false));
             }
@@ -457,6 +460,8 @@ impl Runner {
             lease
                 .outlasts_outage
                 .store(self.may_outlast_outage(&content), SeqCst);
+            let _watched =
+                (lease.hints.can_watch && content.job.is_some()).then(|| shared.watcher.add(&lease, index));
             let message = self.message(index, content);
             let mut handling = pin!(Details::watch(
                 shared.handle_in_middleware(handler, message, &lease)
@@ -499,6 +504,7 @@ impl Runner {
         let worker = &self.shared.worker;
         self.retries.allows_one_attempt()
             && worker.can_dead_letter
+            && !self.retries.keeps_retrying
             && !worker.limits_in_flight
             && self.lease.lane.is_none()
             && !content.job.as_ref().is_some_and(|job| job.unique)
@@ -521,6 +527,8 @@ impl Runner {
         if is_cancelled && !is_committed {
             tracing::warn!(queue = %self.shared.worker.queue.name, lane = self.lease.lane, "handler was cancelled");
             self.lease.lose();
+            let has_started = self.lease.confirmation() != Some(Confirmation::Pending);
+            self.lease.reports.values().interrupted = has_started.then_some(index);
         }
         let settlement = self.decide(ending, is_committed);
         if !matches!(settlement, Settlement::Ack) {
@@ -541,11 +549,13 @@ impl Runner {
             retries: self.retries,
             awaits_start: lease.confirmation() == Some(Confirmation::Pending),
             is_committed,
-            lacks_dead_letter_queue: worker.runs_named_jobs && !worker.can_dead_letter,
         };
         let fate = attempt.fate(ending);
         if let Some(error) = fate.settlement.error().filter(|_| fate.is_logged) {
             tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
+        }
+        if fate.is_spared && !self.shared.has_warned_of_retries.swap(true, Relaxed) {
+            tracing::warn!(queue = %worker.queue.name, "failing jobs keep retrying, because the queue has no dead-letter queue; set one with laneway ctl queue update QUEUE --dlq OTHER");
         }
         fate.settlement
     }
@@ -582,10 +592,8 @@ impl Runner {
         }
         let delay = match failure {
             Some(Settlement::Release(delay)) => delay,
-            Some(Settlement::Nack(_, Delay::Handler(delay))) => Some(delay),
-            Some(Settlement::Nack(ref error, Delay::Worker)) => {
-                self.shared.backoff(lease, self.retries, error).await
-            }
+            Some(Settlement::Nack(_, Delay::Handler(delay), _)) => Some(delay),
+            Some(Settlement::Nack(_, Delay::Worker, _)) => self.shared.backoff(lease, self.retries).await,
             _ => None,
         };
         let failure = failure.filter(|failure| !matches!(failure, Settlement::Release(_)));

@@ -21,6 +21,7 @@ use super::prefetch::{Prefetch, Recall};
 use super::protocol::{Ack, Run, Verdict, fit_in_receive};
 use super::run::{Handling, Phase, Progress, Shared};
 use super::suspects::Guard;
+use super::watch::Watcher;
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
 
@@ -106,6 +107,7 @@ pub(super) async fn run(
             None => std::future::pending().await,
         }
     });
+    let mut watching = Box::pin(shared.watcher.run(&shared.worker));
     loop {
         scheduler.start_requests();
         if scheduler.tasks.is_empty() {
@@ -125,6 +127,7 @@ pub(super) async fn run(
                 shared.slots.resize(scheduler.planner.prefetch.concurrency);
             }
             never = &mut gathering => match never {},
+            never = &mut watching => match never {},
             Some(event) = scheduler.tasks.join_next() => {
                 scheduler.on_event(event.map_err(|error| LanewayError::new("closed", error.to_string()))??);
             }
@@ -155,6 +158,8 @@ impl Scheduler {
             shared: Arc::new(Shared {
                 slots: Slots::new(concurrency),
                 recall: Recall::new(&worker),
+                watcher: Watcher::default(),
+                has_warned_of_retries: AtomicBool::new(false),
                 worker,
                 handling,
                 finished: AtomicUsize::new(0),

@@ -101,7 +101,7 @@ impl Isolation {
 
 impl Run {
     fn has_last_attempt(&self) -> bool {
-        let is_last = |message: &Content| message.retries(&self.lease.worker).is_last();
+        let is_last = |message: &Content| message.retries(&self.lease).is_last();
         self.messages.iter().any(is_last)
     }
 

@@ -69,20 +69,15 @@ async fn job_gets_a_safe_queue_and_returns_its_result() {
 async fn hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried() {
     let (_dir, _broker, _, cluster) = start().await;
     let queue = cluster.message_queue("q");
-    let [result, progress] = ["result", "progress"].map(|name| queue.job::<usize, String>(name));
+    let result = queue.job::<usize, String>("result");
     let worker = queue
         .worker()
         .job(&result, |_, bytes| async move { Ok("x".repeat(bytes - 2)) });
-    let worker = worker.job(&progress, |job, bytes| async move {
-        job.progress(&"x".repeat(bytes - 2))?;
-        Ok(String::new())
-    });
     let test = async {
         let largest = result.send(&(1 << 20)).await.unwrap();
         assert_eq!(largest.result().await.unwrap().len(), (1 << 20) - 2);
         for (name, arguments, error) in [
             ("result", json!((1 << 20) + 1), "payload_too_large"),
-            ("progress", json!((4 << 10) + 1), "payload_too_large"),
             ("result", json!("text"), "invalid arguments"),
         ] {
             let handle = queue.job::<Value, Value>(name).send(&arguments).await.unwrap();

@@ -53,7 +53,7 @@ pub(crate) async fn working_within(limit: Duration, worker: JobWorker, test: imp
 }
 
 /// Creates a queue that has no dead-letter queue and no retry policy.
-async fn create_plain(client: &Client, name: &str) {
+pub(crate) async fn create_plain(client: &Client, name: &str) {
     let mut settings = QueueSettings::default();
     settings.name = Some(name.to_owned());
     client.declare_message_queue(&settings).await.unwrap();

@@ -53,6 +53,7 @@ mod library_kinds;
 mod library_logs;
 mod library_named_jobs;
 mod library_options;
+mod library_outcomes;
 mod library_own_queue;
 mod library_requests;
 mod library_sleep;

@@ -22,7 +22,35 @@ use crate::walkthrough;
 /// The differences that are no faults: they correct a wrong result, close a security hole, or change only
 /// internals that an old test relies on. Each has the check that finds it, the name under which it is
 /// reported, and the reason. A new release starts with an empty list.
-const ACCEPTED: &[(Check, &str, &str)] = &[];
+const ACCEPTED: &[(Check, &str, &str)] = &[
+    (
+        Check::Python,
+        "test_options.py::test_the_table_has_each_option_with_its_default[Message queue options]",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Python,
+        "test_options.py::test_the_table_has_each_option_with_its_default[Lane queue options]",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Typescript,
+        "the table \"Message queue options\" has each option",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Typescript,
+        "the table \"Lane queue options\" has each option",
+        NEW_OPTIONS,
+    ),
+    (
+        Check::Rust,
+        "library_jobs::hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried",
+        "progress that is too large no longer fails its job",
+    ),
+];
+
+const NEW_OPTIONS: &str = "the old manual lacks the options that were added since";
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
 const PAGES: [&str; 7] = [

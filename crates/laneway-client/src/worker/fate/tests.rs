@@ -17,12 +17,16 @@ fn attempt(case: &Value) -> Attempt {
     let mut job = ReceivedJob::default();
     (job.max_attempts, job.unstarted) = (number("sentLimit"), number("unstarted"));
     job.has_backoff = case["hasBackoff"] == true;
+    job.keeps_retrying = case["keepsRetrying"]
+        .as_bool()
+        .unwrap_or_else(|| case["queueLimit"] == 0);
     let job = Some(&job).filter(|_| case["kind"] == "job");
+    let mut retries = Retries::new(number("attempt").unwrap(), job, number("declaredLimit"));
+    retries.is_unknown = case["ended"] == "unknownJob";
     Attempt {
-        retries: Retries::new(number("attempt").unwrap(), job, number("declaredLimit")),
+        retries,
         awaits_start: case["awaitsStart"] == true,
         is_committed: case["committed"] == true,
-        lacks_dead_letter_queue: case["queueLimit"] == 0,
     }
 }
 
@@ -57,9 +61,9 @@ fn shared_cases() {
         let (verb, delay) = match fate.settlement {
             Settlement::Ack => ("ack", Value::Null),
             Settlement::Release(delay) => ("release", delay.map_or(Value::Null, millis)),
-            Settlement::Nack(_, Delay::Handler(delay)) => ("nack", millis(delay)),
-            Settlement::Nack(_, Delay::Sender) => ("nack", Value::Null),
-            Settlement::Nack(_, Delay::Worker) => ("nack", case["workerBackoffMs"].clone()),
+            Settlement::Nack(_, Delay::Handler(delay), _) => ("nack", millis(delay)),
+            Settlement::Nack(_, Delay::Sender, _) => ("nack", Value::Null),
+            Settlement::Nack(_, Delay::Worker, _) => ("nack", case["workerBackoffMs"].clone()),
             Settlement::DeadLetter(_) => ("dead-letter", Value::Null),
             Settlement::Sleep(delay) => ("sleep", millis(delay)),
         };

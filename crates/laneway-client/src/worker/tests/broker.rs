@@ -69,6 +69,8 @@ pub(super) struct Job {
     pub(super) progress: Value,
     /// What the worker asked for in its last nack.
     pub(super) nack_delay: Option<u64>,
+    /// The releases that said that it had started.
+    pub(super) interruptions: u32,
     pub(super) history: History,
     receipt: String,
     receive_id: String,
@@ -139,6 +141,7 @@ impl Broker {
         let hints = json!({
             "mayPrefetch": false, "needsBackoff": false,
             "acksTakeResults": !self.is_older, "mayPrefetchJobs": may_wait,
+            "takesReasons": !self.is_older, "canWatch": !self.is_older,
         });
         json!({"messages": messages, "acks": acks, "hints": hints})
     }
@@ -158,6 +161,11 @@ impl Broker {
             json!({"receipt": receipt, "ok": true})
         };
         items.iter().map(settle).collect()
+    }
+
+    pub(super) fn ended(&mut self, receipts: &[Value]) -> Vec<Value> {
+        let ended = receipts.iter().filter(|receipt| self.leased(receipt).is_none());
+        ended.cloned().collect()
     }
 
     pub(super) fn leased(&mut self, receipt: &Value) -> Option<&mut Job> {
@@ -234,6 +242,7 @@ impl Job {
     fn settle(&mut self, verb: &str, item: &Value) {
         self.on_outcome(verb, item);
         let delay = item["delay"].as_u64();
+        self.interruptions += u32::from(item["interrupted"] == true);
         match verb {
             "ack" => self.state = State::Succeeded,
             "release" | "sleep" => self.release(delay.unwrap_or(0)),
@@ -242,6 +251,10 @@ impl Job {
                 self.nack_delay = delay;
                 self.expiries = 0;
                 let is_unknown = item["error"].as_str().unwrap().starts_with("unknown job \"");
+                assert!(
+                    item["reason"].is_null() || item["reason"] == "unknownJob",
+                    "{item}"
+                );
                 self.unknown_nacks += u32::from(is_unknown);
                 let delay = delay.unwrap_or(if is_unknown { 1 << self.unknown_nacks } else { 1 });
                 if is_unknown && self.sent_limit().is_some() && self.unknown_nacks < QUEUE_ATTEMPTS {

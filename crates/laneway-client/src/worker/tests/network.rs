@@ -65,7 +65,7 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
     with_broker(|broker| broker.requests.push(verb.to_owned()));
     let is_new = body["results"].is_array() || body["prefetch"].is_number();
     assert!(!is_new || body["waitTime"] == 0, "{body}");
-    if is_new && with_broker(|broker| broker.is_older) {
+    if (is_new || verb == "watch") && with_broker(|broker| broker.is_older) {
         return refuse(400, "invalid_request");
     }
     let response = loop {
@@ -82,10 +82,18 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
         let response = with_broker(|broker| match verb {
             "name%3Aq" => broker.describe(),
             "receive" => broker.receive(&body, request.headers()),
+            "watch" => json!({"ended": broker.ended(items)}),
             _ => json!({"results": broker.settle_all(verb, items)}),
         });
-        if response["messages"][0].is_object() || Instant::now() >= deadline {
+        if response["messages"][0].is_object()
+            || response["ended"][0].is_string()
+            || Instant::now() >= deadline
+        {
             break response;
+        }
+        if verb == "watch" {
+            sleep(TICK).await;
+            continue;
         }
         while Instant::now() < deadline && !with_broker(|broker| broker.has_ready_job()) {
             sleep(TICK).await;

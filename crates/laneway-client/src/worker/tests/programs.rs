@@ -130,6 +130,55 @@ fn twelve_long_jobs_resume_within_15_seconds_after_three_lost_workers() {
 }
 
 #[test]
+fn a_cancel_stops_a_handler_within_a_second() {
+    // The handler would return 1.1 s after the cancel, long before its first renewal.
+    let plan = Plan {
+        takes: Duration::from_millis(3_100),
+        ..Plan::default()
+    };
+    let broker = Scenario::new([plan; 2]).after(2, Event::Cancel(0)).run();
+    assert_eq!(
+        Vec::from_iter(broker.jobs.iter().map(|job| job.history.returns)),
+        [0, 1]
+    );
+    // One for each job that becomes due, and one after the cancel.
+    assert!(
+        broker.requests.iter().filter(|verb| *verb == "watch").count() <= 3,
+        "{:?}",
+        broker.requests
+    );
+}
+
+#[test]
+fn quick_jobs_are_not_watched() {
+    let plan = Plan {
+        takes: Duration::from_millis(400),
+        ..Plan::default()
+    };
+    assert!(
+        !Scenario::new([plan; 50])
+            .run()
+            .requests
+            .contains(&"watch".to_owned())
+    );
+}
+
+#[test]
+fn only_a_job_that_had_started_is_released_as_interrupted() {
+    let postponed = Plan {
+        action: Action::Postpone,
+        ..Plan::default()
+    };
+    let broker = Scenario::new([job(40, Limit::Queue), postponed])
+        .after(1, Event::Deploy)
+        .run();
+    assert_eq!(
+        Vec::from_iter(broker.jobs.iter().map(|job| job.interruptions)),
+        [1, 0]
+    );
+}
+
+#[test]
 fn a_thousand_handlers_wait_at_once_after_a_stall() {
     let mut scenario = Scenario::new(vec![job(1, Limit::Queue); 1_001]);
     scenario.jobs[0] = Plan {

@@ -33,7 +33,7 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
             _ if line.contains("/groups/") => r#"{"groupId":"g"}"#,
             "messages" => MESSAGE,
             "jobs" => r#"{"name":"n"}"#,
-            "start" | "ack" | "release" => r#"{"receipts":["r"]}"#,
+            "start" | "ack" | "release" | "watch" => r#"{"receipts":["r"]}"#,
             "nack" | "dead-letter" => r#"{"receipts":[{"receipt":"r"}]}"#,
             "sleep" => r#"{"receipts":[{"receipt":"r","delay":1}]}"#,
             "visibility" => r#"{"receipts":[{"receipt":"r","visibilityTimeout":1}]}"#,
