@@ -129,9 +129,9 @@ pub mod jobs {
     pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
     pub use crate::messages::jobs::select::JobSelection;
+    pub use crate::messages::jobs::settling::Extras;
     pub use crate::messages::jobs::store_logs::DeliveryLog;
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
-    pub use crate::messages::settle::parts::Extras;
 }
 
 /// Workflows and their steps.

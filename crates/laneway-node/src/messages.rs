@@ -44,7 +44,7 @@ mod routed;
 mod sealing;
 pub(crate) mod send;
 mod send_order;
-pub(crate) mod settle;
+mod settle;
 mod spans;
 pub(crate) mod start;
 pub(crate) mod sticky;

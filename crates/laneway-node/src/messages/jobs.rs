@@ -18,6 +18,7 @@ pub(crate) mod request;
 pub(crate) mod restore;
 pub(crate) mod running;
 pub(crate) mod select;
+pub(crate) mod settling;
 pub(crate) mod sleep;
 pub(crate) mod store_logs;
 mod wait;

@@ -17,9 +17,12 @@ use laneway_replica::memory::policy::Fullness;
 use laneway_replica::partition::{Ask, PartitionHandle, Stores};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Messages, Queue, SettleAction};
+use super::{Error, Messages, Queue, Receipt, SettleAction};
 use crate::api::{ErrorClass, RequestError};
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
+
+/// A receipt and its index in the request.
+pub(super) type Indexed = (usize, Receipt);
 
 /// A partition on the node that leads it.
 pub(crate) struct Leader<'a> {

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::internal::jobs::NackReason;
 use laneway_raft::FeatureLevel;
 
-use super::settle::parts::Extras;
+use super::jobs::settling::Extras;
 use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
 use crate::stuck::{HeadAction, HeadState};
 

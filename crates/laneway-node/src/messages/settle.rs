@@ -1,7 +1,5 @@
 //! Ack, nack, release and visibility changes.
 
-pub(crate) mod parts;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,11 +11,11 @@ use laneway_core::messages::{MessageReply, Operation, Settle};
 use laneway_core::slots::SlotTable;
 use laneway_raft::FeatureLevel;
 
-use self::parts::{Extras, Settling};
 use super::idempotency::idempotency;
 use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, SMALL_RESULT_BYTES_MAX};
+use super::jobs::settling::{Extras, Settling};
 use super::jobs::store_logs::DeliveryLog;
-use super::leader::Apply;
+use super::leader::{Apply, Indexed};
 use super::{
     Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest, validate,
 };
@@ -26,8 +24,6 @@ use crate::routing::Route;
 /// A nack's error text stays in memory, so it is cut to this length.
 const ERROR_BYTES_MAX: usize = 1_024;
 
-/// A receipt and its index in the request.
-pub(super) type Indexed = (usize, Receipt);
 type SettleResult = Result<(), SettleError>;
 
 impl Messages {

@@ -4,8 +4,7 @@ use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::Operation;
 use laneway_raft::FeatureLevel;
 
-use crate::messages::leader::Apply;
-use crate::messages::settle::Indexed;
+use crate::messages::leader::{Apply, Indexed};
 use crate::messages::{Error, Messages, QueueRef, SettleError, validate};
 
 impl Messages {

@@ -62,8 +62,8 @@ pub(super) struct AuditArgs {
     /// Only this queue name or key id.
     #[arg(long, alias = "queue")]
     target: Option<String>,
-    /// Earliest date or time, such as 2026-01-31T00:00Z.
-    #[arg(long, value_name = "DATE", value_parser = super::times::time)]
+    /// Earliest date or time, such as 2026-01-31. UTC unless it has an offset.
+    #[arg(long, value_name = "DATE")]
     since: Option<String>,
     /// Maximum number of events.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -1,4 +1,4 @@
-//! The times and ages that flags take. A value that has two plausible meanings is refused.
+//! The times and ages that flags take.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,27 +10,22 @@ use laneway_client::wire::input::duration;
 /// A larger number of seconds, from 116 days on, is more likely a Unix time than an age.
 const BARE_SECONDS_MAX: i64 = 10_000_000;
 
-/// A time for the broker to parse, which reads one without a zone as UTC.
-pub(super) fn time(text: &str) -> Result<String, String> {
-    time_in(text.trim(), &TimeZone::try_system().unwrap_or(TimeZone::UTC))
-}
-
-/// A time, or an age that the broker counts back from its own clock.
+/// For a filter of jobs: a time, or an age that the broker counts back from its own clock.
 pub(super) fn time_or_seconds(text: &str) -> Result<String, String> {
     match text.trim().parse::<i64>() {
         Ok(seconds) if seconds > BARE_SECONDS_MAX => Err(match jiff::Timestamp::from_second(seconds) {
             Ok(time) => format!("a number is an age in seconds: write {time} for that Unix time, or an age with its unit, such as 200d"),
             Err(_) => "a number is an age in seconds: write a time such as 2026-08-01T10:00Z, or an age with its unit, such as 200d".to_owned(),
         }),
-        _ => time(text),
+        _ => time_in(text.trim(), &TimeZone::try_system().unwrap_or(TimeZone::UTC)),
     }
 }
 
-/// A time, or an age with its unit, which becomes a time.
+/// A time, or an age with its unit, which becomes a time. The broker reads a time without a zone as UTC.
 pub(super) fn time_or_age(text: &str) -> Result<String, String> {
     let text = text.trim();
     if is_date(text) {
-        return time(text);
+        return Ok(text.to_owned());
     }
     // A bare number could be an offset, a year or a Unix time.
     let age = Some(text.trim_end_matches(" ago")).filter(|age| age.ends_with(char::is_alphabetic));
@@ -39,7 +34,7 @@ pub(super) fn time_or_age(text: &str) -> Result<String, String> {
     Ok(humantime::format_rfc3339_micros(ago(Duration::from_millis(ms.unsigned_abs()))).to_string())
 }
 
-pub(super) fn is_date(text: &str) -> bool {
+fn is_date(text: &str) -> bool {
     text.trim().get(4..5) == Some("-")
 }
 

@@ -116,7 +116,8 @@ pub(super) const RELEASE: &[Step] = &[
     Step::new("frameworks", Heavy, Xtask("frameworks")).reading(MANUAL),
     Step::new("faults", Heavy, Xtask("libraries --only faults")).reading(LIBRARIES),
     Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(LIBRARIES),
-    Step::new("workers", Heavy, Xtask("libraries --only workers")).reading(LIBRARIES),
+    Step::new("workers", Heavy, Xtask("libraries --only workers"))
+        .reading(All(&[LIBRARIES, Programs(&[], &["docs/tutorial.md"])])),
     Step::new("any-language", Light, Xtask("libraries --only any-language"))
         .reading(All(&[LIBRARIES, Programs(&[], &["docs/any-language.md"])])),
     Step::new("upgrade", Heavy, Xtask("upgrade")).reading(CODE),

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 99] = [
+const FILES: [&str; 101] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -110,6 +110,8 @@ const FILES: [&str; 99] = [
     "raised-limits-row-1.bin",
     "free-cancels-entry-1.bin",
     "free-cancels-row-1.bin",
+    "settlement-1.bin",
+    "job-parts-1.bin",
     "all-retries-1.bin",
 ];
 

@@ -12,11 +12,11 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
+use super::settling::{Extras, Settling};
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
-use crate::messages::settle::parts::{Extras, Settling};
 use crate::messages::{
     Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, SettleRequest, validate,
 };

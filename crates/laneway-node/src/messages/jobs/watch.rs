@@ -11,7 +11,7 @@ use laneway_raft::FeatureLevel;
 use tokio::time::{sleep, timeout};
 
 use super::running::ReadRunning;
-use crate::messages::settle::Indexed;
+use crate::messages::leader::Indexed;
 use crate::messages::{Error, Messages, QueueRef, validate};
 
 /// A node without a replica must renew its subscriptions to ends this often.

@@ -13,11 +13,10 @@ use laneway_core::internal::jobs::{NackReason, SettlePart, Settlement};
 use laneway_core::messages::{MessageReply, Settle};
 use laneway_storage::codec;
 
-use super::Indexed;
+use super::running::{ReadRunning, Running};
+use super::store_logs::{DeliveryLog, FRAME_BYTES_MAX};
 use crate::budget::{self, Grant};
-use crate::messages::jobs::running::{ReadRunning, Running};
-use crate::messages::jobs::store_logs::{DeliveryLog, FRAME_BYTES_MAX};
-use crate::messages::leader::Apply;
+use crate::messages::leader::{Apply, Indexed};
 use crate::messages::payloads::write_block;
 use crate::messages::{Error, ErrorCode, Messages, Queue, Receipt, SettleAction, SettleRequest};
 use crate::routing::Route;
