@@ -122,16 +122,6 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             | Operation::Control(ControlOp::Import(import, ..)) => {
                 import.messages.iter().map(|copy| copy.slot).collect()
             }
-            Operation::Settle(settle)
-            | Operation::Control(
-                ControlOp::Report(settle, _)
-                | ControlOp::SettleExpired(settle)
-                | ControlOp::GiveBack(settle, _),
-            ) => settle
-                .receipts
-                .iter()
-                .map(|(receipt, _)| receipt.position.lane.slot())
-                .collect(),
             Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
@@ -145,15 +135,15 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             Operation::Control(ControlOp::StoreLogs(logs)) => {
                 logs.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
-            Operation::Control(ControlOp::SettleWith(settlement)) => {
-                let settled = settlement.settle.receipts.iter().map(|(receipt, _)| *receipt);
-                let in_parts = settlement.parts.iter().filter_map(|part| part.receipt());
-                settled.chain(in_parts).map(|it| of_receipt(&it)).collect()
-            }
             Operation::Control(ControlOp::Wake(id, _)) => vec![id.slot()],
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
-            _ => Vec::new(),
+            other => {
+                let settled = other.as_settle().into_iter().flat_map(|it| &it.receipts);
+                let in_parts = other.settle_parts().iter().filter_map(|part| part.receipt());
+                let all = settled.map(|(receipt, _)| *receipt).chain(in_parts);
+                all.map(|it| of_receipt(&it)).collect()
+            }
         },
         _ => Vec::new(),
     }
