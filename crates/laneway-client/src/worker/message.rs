@@ -30,6 +30,7 @@ pub(super) struct Content {
     pub(super) body: Box<str>,
     pub(super) attempt: u32,
     pub(super) attributes: Attributes,
+    pub(super) headers: Attributes,
     pub(super) job: Option<Box<ReceivedJob>>,
 }
 
@@ -106,6 +107,7 @@ impl Queue {
             body,
             attempt: 1,
             attributes,
+            headers: Attributes::new(),
             job: None,
         };
         let message = Message {
@@ -138,9 +140,14 @@ impl Message {
         self.content.attempt
     }
 
-    /// The attributes. In a lane queue, these are the message's headers and its `traceparent`.
+    /// The attributes. A lane's messages have none.
     pub fn attributes(&self) -> &Attributes {
         &self.content.attributes
+    }
+
+    /// The headers and the `traceparent` of a lane's message. A message queue's messages have none.
+    pub fn headers(&self) -> &Attributes {
+        &self.content.headers
     }
 
     /// The payload as text. In a message queue, other senders may have stored text that is not JSON.

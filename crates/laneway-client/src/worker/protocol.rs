@@ -125,8 +125,8 @@ impl Worker {
         for message in popped.messages {
             let run = self.run_of(&mut runs, Some(message.partition), popped.hints);
             (run.lease.lane_id, run.lease.id) = (message.partition_id, message.lease_id);
-            let mut attributes = message.headers.unwrap_or_default();
-            attributes.extend(
+            let mut headers = message.headers.unwrap_or_default();
+            headers.extend(
                 message
                     .traceparent
                     .map(|parent| ("traceparent".to_owned(), parent)),
@@ -135,7 +135,8 @@ impl Worker {
                 id: message.id,
                 body: message.data.into(),
                 attempt: message.delivery_attempt,
-                attributes,
+                attributes: Attributes::new(),
+                headers,
                 job: None,
             };
             run.add(message.transaction_id, content);
@@ -426,6 +427,7 @@ impl Worker {
                 body: message.body.into(),
                 attempt: message.receive_count,
                 attributes: message.attributes,
+                headers: Attributes::new(),
                 job: job.map(Box::new),
             };
             self.run_of(&mut runs, message.group_id, hints)

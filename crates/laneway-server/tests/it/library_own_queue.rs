@@ -89,7 +89,8 @@ async fn lane_handler_gets_headers_beside_an_unchanged_payload() {
     let (seen, mut messages) = mpsc::unbounded_channel();
     let handler = move |message: Message| {
         let seen = seen.clone();
-        async move { Ok(seen.send(json!([message.attributes(), message.data::<Value>()?]))?) }
+        assert!(message.attributes().is_empty());
+        async move { Ok(seen.send(json!([message.headers(), message.data::<Value>()?]))?) }
     };
     let stop = async {
         for headers in [items["items"][0]["headers"].clone(), json!({})] {
