@@ -63,6 +63,8 @@ impl Messages {
     async fn until_lost(&self, queue: QueueId, part: &[Indexed]) -> Vec<usize> {
         let slot = part[0].1.position.lane.slot();
         let mut jobs: Option<Vec<JobId>> = None;
+        // A follower can signal an end before the leader has applied it, and no second signal follows.
+        let mut has_seen_end = false;
         loop {
             let partition = self.replicas.handle(self.router.partition_of_slot(slot));
             let ids = jobs.as_deref().unwrap_or_default();
@@ -70,7 +72,8 @@ impl Messages {
                 .iter()
                 .flat_map(|it| ids.iter().map(|id| it.ends.watch(id.0)));
             let mut ends: Vec<_> = ends.collect();
-            let mut is_signalled = partition.is_some() && self.subscribe_ends(slot, ids).await;
+            let mut is_signalled =
+                !has_seen_end && partition.is_some() && self.subscribe_ends(slot, ids).await;
             let read = ReadRunning {
                 queue,
                 receipts: part.iter().map(|(_, receipt)| (*receipt, false)).collect(),
@@ -96,6 +99,7 @@ impl Messages {
             while is_signalled {
                 let any = select_all(ends.iter_mut().map(|end| Box::pin(end.ended())));
                 if timeout(RENEWAL_PAUSE, any).await.is_ok() {
+                    has_seen_end = true;
                     break;
                 }
                 is_signalled = self.subscribe_ends(slot, ids).await;
