@@ -25,7 +25,13 @@ const MOVE_MESSAGES_MAX: usize = 512;
 /// must fill neither the dead-letter queue nor the memory.
 const RESTARTED_AGES_MAX: u64 = TRACKED_MESSAGES_MAX / 2;
 
-const DEFAULT_REASON: &str = "max receives exceeded";
+fn default_reason(is_rejected: bool) -> &'static str {
+    if is_rejected {
+        REASON_OPERATOR
+    } else {
+        "max receives exceeded"
+    }
+}
 
 impl Messages {
     /// Gives the queue a dead-letter queue for the jobs that have failed at their own limit.
@@ -56,16 +62,11 @@ impl Leader<'_> {
                     let error = message.last_error().filter(|error| !error.is_empty());
                     let is_rejected =
                         error != Some(REASON_EXPIRED) && tables.has_attempts_left(source, message);
-                    let default = if is_rejected {
-                        REASON_OPERATOR
-                    } else {
-                        DEFAULT_REASON
-                    };
                     let info = DeadLetterInfo {
                         source: source.id,
                         source_name: source.name.clone(),
                         at: now.wall,
-                        reason: error.unwrap_or(default).to_owned(),
+                        reason: error.unwrap_or_else(|| default_reason(is_rejected)).to_owned(),
                         receive_count: message.receive_count(),
                     };
                     (message.position, message.age(), info, is_rejected)

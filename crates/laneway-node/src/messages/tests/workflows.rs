@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::internal::jobs::JobState;
+use crate::internal::jobs::{Extras, JobState};
 use crate::internal::test_util::grow;
 use crate::internal::workflows::{StepRequest, When, WorkflowRequest};
 use crate::internal::{Delivered, Outgoing, ReceiveContext, ReceiveMode};
@@ -32,14 +32,8 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
             receipts: vec![(receipt.to_string(), action)],
             lenient: false,
         };
-        let results = api
-            .settle_with(
-                &queue,
-                request,
-                vec![crate::internal::jobs::Extras::of_value(Some(value.into()))],
-                None,
-            )
-            .await;
+        let extras = vec![Extras::of_value(Some(value.into()))];
+        let results = api.settle_with(&queue, request, extras, None).await;
         assert_eq!(results, Ok(vec![Ok(())]));
     };
     let receive = async || {
