@@ -235,6 +235,11 @@ fn to_wire(
         dead_letter_queue: policy.queue.to_string(),
         max_receive_count: policy.receives_max,
     });
+    let implicit = settings
+        .dead_letter
+        .as_ref()
+        .filter(|policy| policy.is_implicit());
+    info.failed_jobs_queue = implicit.map(|policy| policy.queue_name.clone());
     info.retry = settings.retry.map(shown_retry_policy);
     info.created_at = stamp::millis(queue.created);
     info.updated_at = stamp::millis(queue.updated);

@@ -71,3 +71,27 @@ fn job_is_sent_with_its_options_and_awaited() {
     ctl.ok("queue receive other --wait 20s --ack");
     assert_eq!(ctl.json(&format!("{line} --wait"))["state"], "succeeded");
 }
+
+#[test]
+fn prune_keeps_the_queue_that_the_broker_made_for_failed_jobs() {
+    let ctl = Ctl::start();
+    let file = "queues: [{name: plain}]";
+    ctl.run(0, "apply -f -", file);
+    let fail_a_job = |number: u8| {
+        let id = format!("0b0e7f0c-52a1-4a3e-9a57-3f1b6c2d8e4{number}");
+        let line = format!("job send plain once --max-attempts 1 --job-id {id}");
+        ctl.ok(&line);
+        ctl.ok("queue receive plain --wait 20s --visibility-timeout 0s");
+        ctl.run(4, &format!("{line} --wait"), "");
+        assert_eq!(ctl.json("queue get plain")["failedJobsQueue"], "plain-dead");
+        assert_eq!(ctl.json("queue get plain-dead")["approximate"]["visible"], 1);
+    };
+    fail_a_job(1);
+    assert_eq!(ctl.run(0, "apply -f - --prune", file), "no changes\n");
+
+    // The `ctl` of 0.8 prunes it, which must not fail.
+    ctl.ok("queue delete plain-dead --yes");
+    fail_a_job(2);
+    let output = ctl.run(0, "apply -f - --prune --yes", "queues: [{name: other}]");
+    assert!(output.ends_with("made 3 of 3 change(s)\n"), "{output}");
+}

@@ -183,6 +183,10 @@ pub struct QueueInfo {
     /// The dead-letter queue.
     #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub redrive: Option<RedrivePolicy>,
+    /// The name of the queue that the broker made for jobs that fail at their own limit, because there is no
+    /// `redrive`. Absent if it made none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_jobs_queue: Option<String>,
     /// The delay after a failed receive.
     #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub retry: Option<RetryPolicy>,

@@ -98,7 +98,9 @@ impl CatalogMachine {
                 .is_some_and(|redrive| redrive.destination == Some(id))
         };
         let redriving: Vec<_> = catalog.redriving().filter(redrives_here).cloned().collect();
-        if !force && let Some(user) = catalog.sources(queue).chain(&redriving).next() {
+        // Nobody can remove an implicit policy, and the next failed job brings its queue back.
+        let has_policy = |source: &&Arc<Queue>| source.settings.dead_letter_policy().is_some();
+        if !force && let Some(user) = catalog.sources(queue).filter(has_policy).chain(&redriving).next() {
             return Err(AdminError::QueueInUse(user.name.clone()));
         }
         let mut keys = vec![AdminKey::Queue(id)];

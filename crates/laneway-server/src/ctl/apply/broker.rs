@@ -20,9 +20,10 @@ use crate::ctl::terminal::note;
 
 /// The fields of responses that are not settings.
 #[rustfmt::skip]
-const READ_ONLY: [&str; 15] = [
+const READ_ONLY: [&str; 16] = [
     "id", "createdAt", "updatedAt", "approximate", "jobs", "queueId", "signed", "subscriptions",
     "topic", "backlog", "lastError", "lastErrorAt", "lastRunAt", "lastManualRunAt", "nextRuns",
+    "failedJobsQueue",
 ];
 
 #[derive(Default)]
@@ -30,6 +31,8 @@ pub(super) struct Live {
     pub(super) resources: BTreeMap<Key, Resource>,
     /// Further subscriptions to the same URL, which a file cannot have.
     pub(super) duplicates: Vec<(Key, Resource)>,
+    /// Each queue that the broker made for failed jobs, after the queue whose jobs they are.
+    pub(super) failed_jobs_queues: Vec<(Key, Key)>,
     /// The names of message queues by their ids.
     names: BTreeMap<String, String>,
 }
@@ -67,6 +70,10 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
             .map(|counts| counts.visible + counts.in_flight + counts.delayed);
         let fields = queue_fields(client, definitions, queue).await?;
         live.add(Kind::Queue, "", fields, messages)?;
+        if let Some(dead) = &queue.failed_jobs_queue {
+            let pair = [&queue.name, dead].map(|name| Key::top_level(Kind::Queue, name));
+            live.failed_jobs_queues.push(pair.into());
+        }
         if needs_webhooks && has(Kind::Queue, &queue.name) {
             live.add_webhooks(client, &queue.name).await?;
         }

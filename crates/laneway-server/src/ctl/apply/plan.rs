@@ -101,7 +101,7 @@ pub(super) fn plan(
     let unwanted = live
         .resources
         .iter()
-        .filter(|(key, _)| !outcome.contains_key(key));
+        .filter(|(key, _)| !stays(key, &outcome, live));
     let mut deletions: Vec<_> = unwanted
         .chain(live.duplicates.iter().map(|(key, one)| (key, one)))
         .filter(|_| prunes)
@@ -116,6 +116,12 @@ pub(super) fn plan(
         request: Fields::new(),
     }));
     Ok(changes)
+}
+
+/// A queue that the broker made for failed jobs stays as long as their own queue does.
+fn stays(key: &Key, outcome: &Outcome, live: &Live) -> bool {
+    let mut pairs = live.failed_jobs_queues.iter();
+    outcome.contains_key(key) || pairs.any(|(source, dead)| dead == key && outcome.contains_key(source))
 }
 
 /// A resource's fields after the file is applied, without nulls.

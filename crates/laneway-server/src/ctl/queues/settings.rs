@@ -266,6 +266,9 @@ fn describe(queue: &QueueInfo, dlq: &str) -> String {
     row("delay", duration(queue.delay));
     row("max message bytes", queue.max_message_bytes.to_string());
     row("dead-letter queue", dlq.to_owned());
+    if let Some(name) = &queue.failed_jobs_queue {
+        row("queue for failed jobs", name.clone());
+    }
     if let Some(RetryPolicy {
         delay: Some(delay),
         backoff: Some(backoff),
