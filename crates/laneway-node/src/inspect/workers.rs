@@ -153,7 +153,7 @@ impl Inspector {
             let includes = |source: &Source| match source {
                 Source::Queue(id) => queues.contains(id),
                 Source::Filter(filter) => lane_queues.iter().any(|row| filter.matches(row)),
-                Source::JobNames(..) => false,
+                Source::JobNames(..) | Source::Misses(_) => false,
             };
             let listing = self.lanes.waiters.workers.list(project, Instant::now(), includes);
             all.consumers.extend(listing.consumers);

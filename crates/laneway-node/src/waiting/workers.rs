@@ -75,12 +75,14 @@ pub(crate) enum Source {
     Filter(QueueFilter),
     /// The workers of a queue that declare these jobs, as a form of their names.
     JobNames(QueueId, Arc<str>),
+    /// The workers of a queue that have returned a job which another worker declares.
+    Misses(QueueId),
 }
 
 impl Source {
     fn bytes(&self) -> u64 {
         let text_bytes = match self {
-            Self::Queue(_) => 0,
+            Self::Queue(_) | Self::Misses(_) => 0,
             Self::Filter(filter) => filter
                 .namespace
                 .iter()
@@ -213,6 +215,13 @@ impl Workers {
             }
         }
         listing
+    }
+
+    /// Whether the source has had a consumer since the last sweep.
+    pub(crate) fn has(&self, project: &str, source: &Source) -> bool {
+        let state = self.swept_state(Instant::now());
+        let project = state.projects.get(project);
+        project.is_some_and(|project| project.sources.contains_key(source))
     }
 
     /// The forms of names that the queue's live workers declare.

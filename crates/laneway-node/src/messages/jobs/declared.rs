@@ -16,6 +16,9 @@ use crate::waiting::workers::{Consumer, Source};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Well above the time in which a leader's signal reaches another node.
+const HESITATION_MILLIS_MAX: u64 = 50;
+
 type Names = BTreeSet<Box<str>>;
 
 /// Asks a node which of these names its workers of a queue declare. Needs feature level 9.
@@ -35,6 +38,20 @@ impl Messages {
         let source = Source::JobNames(queue.queue_id(), form);
         let workers = &self.waiters.workers;
         workers.record(&queue.project, source, Consumer::default(), wait);
+    }
+
+    /// Notes that a worker at this node has returned a job which another worker declares.
+    pub(super) fn record_miss(&self, queue: &Queue) {
+        let (workers, source) = (&self.waiters.workers, Source::Misses(queue.queue_id()));
+        workers.record(&queue.project, source, Consumer::default(), Duration::ZERO);
+    }
+
+    /// A random pause for a woken receive while this node's workers miss jobs. Otherwise those nearest to the
+    /// leader would win every delivery, and the job would never reach its own worker.
+    pub(crate) fn hesitation(&self, queue: &Queue) -> Option<Duration> {
+        let source = Source::Misses(queue.queue_id());
+        let has_misses = self.waiters.workers.has(&queue.project, &source);
+        has_misses.then(|| Duration::from_millis(rand::random_range(0..=HESITATION_MILLIS_MAX)))
     }
 
     /// Those of the names that a live worker declares, as far as the nodes respond.

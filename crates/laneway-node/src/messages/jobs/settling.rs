@@ -173,6 +173,9 @@ impl Messages {
             let declared = self.declared_among(settling.queue.queue_id(), names).await;
             unknown.retain(|(_, name)| declared.contains(name));
         }
+        if !unknown.is_empty() {
+            self.record_miss(settling.queue);
+        }
         Some(Ok(Prepared {
             logs,
             for_others: unknown.into_iter().map(|(receipt, _)| receipt).collect(),

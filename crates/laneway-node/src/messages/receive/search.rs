@@ -9,7 +9,7 @@ use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::internal::controls::Flag;
 use laneway_replica::ready::{Consumer, ReadyKey};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Receiver;
 use crate::messages::controls::dispatch::{self, Outcome};
@@ -217,6 +217,9 @@ impl Receiver<'_> {
                 biased;
                 () = &mut end => break,
                 () = waiter.changed() => {}
+            }
+            if let Some(pause) = self.owner.hesitation(&self.queue) {
+                sleep(pause).await;
             }
         }
         // The worker's next receive then finds the board current.
