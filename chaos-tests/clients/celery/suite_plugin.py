@@ -41,7 +41,7 @@ def has_redis_guard(item: Any) -> bool:
     return hasattr(item.cls, "require_redis") or "Requires redis" in inspect.getsource(item.function)
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture(autouse=True)  # type: ignore[misc]  # pytest is not installed where mypy runs.
 def lift_redis_guard(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     if request.node.get_closest_marker("redis_guard"):
         read = Settings.result_backend.fget
