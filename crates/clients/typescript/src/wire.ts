@@ -1566,6 +1566,7 @@ export interface components {
       delay: number;
       encryptionEnabled?: boolean;
       expiresAfter?: number | null;
+      failedJobsQueue?: string | null;
       fairGroups?: boolean;
       groupLimits?: {
         [key: string]: components['schemas']['KeyLimits'];

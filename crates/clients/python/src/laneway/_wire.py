@@ -3341,6 +3341,7 @@ class Queue(TypedDict):
     delay: int
     encryptionEnabled: NotRequired[bool]
     expiresAfter: NotRequired[int | None]
+    failedJobsQueue: NotRequired[str | None]
     fairGroups: NotRequired[bool]
     groupLimits: NotRequired[dict[str, KeyLimits]]
     id: str
