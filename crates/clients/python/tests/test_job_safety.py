@@ -75,6 +75,22 @@ def test_a_job_without_a_limit_backs_off_with_one_warning(queue, proxy, caplog):
     assert len(logged(caplog, f"laneway ctl queue update {queue.name} --dlq")) == 1
 
 
+def test_a_worker_that_cannot_read_the_queue_runs_no_job_past_its_declared_limit(queue, proxy):
+    proxy.respond = hide_the_settings
+    runs = []
+
+    @queue.job(max_attempts=1, backoff=0)
+    def charge(job):
+        runs.append(job.attempt)
+        raise ValueError("no")
+
+    queue.send({}, attributes={"job": "charge"}, keep=60)
+    with working(queue):
+        wait_until(lambda: len(entries(proxy, "nack")) >= 2)
+    assert runs == [1]
+    assert "no attempts left" in entries(proxy, "nack")[1]["error"]
+
+
 def test_a_job_that_must_end_is_cancelled_only_without_a_limit(queue, proxied):
     """Django's tasks are such jobs. Their outcomes can share a request."""
     together = threading.Barrier(2)

@@ -74,6 +74,18 @@ for (const canReadQueue of [true, false]) {
   });
 }
 
+test('a worker that cannot read the queue runs no job past its declared limit', async (t) => {
+  const { admin, queue, work, items } = await setUp(t, { canReadQueue: false, settings: {} });
+  let runs = 0;
+  queue.job('charge', () => (runs++, fail()), { maxAttempts: 1 });
+  await admin.declare('charge').send();
+  const stop = work({ retryDelayMs: 1 });
+  await until(() => items('nack').length >= 2);
+  await stop();
+  assert.equal(runs, 1);
+  assert.match(items('nack')[1].error, /no attempts left/);
+});
+
 test('a worker warns once of an unknown job, and never reports it as lost', async (t) => {
   const { admin, queue, work, items, warned, errors } = await setUp(t, { canReadQueue: false });
   queue.job('mine', () => {});

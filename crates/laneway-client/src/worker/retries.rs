@@ -78,7 +78,7 @@ impl Retries {
     pub(super) fn exhausted(self) -> Option<Failure> {
         let limit = self
             .declared_limit
-            .filter(|limit| self.starts > (*limit).max(1) && !self.keeps_retrying)?;
+            .filter(|limit| self.starts > (*limit).max(1))?;
         Some(Failure::DeadLetter(format!(
             "no attempts left: the job allows {limit}"
         )))

@@ -367,7 +367,9 @@ class JobRunner:
         record, limit = attempt.record, attempt.attempts_max
         # The broker does not know a limit that only the worker declares, and a crash reports no failure.
         is_enforced_here = job._always_ends or not record.get("maxAttempts")
-        if limit and attempt.starts > limit and attempt.can_dead_letter and is_enforced_here:
+        # A worker that cannot read the queue keeps that limit even where the job cannot end.
+        keeps_limit = attempt.can_dead_letter or self.source.attempts_max is None
+        if limit and attempt.starts > limit and keeps_limit and is_enforced_here:
             return asyncio.create_task(self._end_spent(job, message))
         # With a group, a unique key or maxInFlight, the next job could start beside this one.
         is_independent = (

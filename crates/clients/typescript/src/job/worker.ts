@@ -64,7 +64,8 @@ export function createJobWorker(
     const canEnd = canDeadLetter(delivery.job, queue.canDeadLetter);
     delivery.declared = { maxAttempts: job.retries.maxAttempts, canDeadLetter: canEnd };
     try {
-      if (canEnd) checkAttempts(job, delivery);
+      // A worker that cannot read the queue keeps the declared limit even where the job cannot end.
+      if (canEnd || queue.canDeadLetter) checkAttempts(job, delivery);
       // With a group, a unique key or a limit on messages in flight, the next job could start beside this one.
       const isIndependent = delivery.lane === undefined && !delivery.job?.unique && !queue.limitsInFlight;
       const startsOnce = (delivery.job?.maxAttempts ?? job.retries.maxAttempts) === 1;

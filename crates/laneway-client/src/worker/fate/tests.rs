@@ -82,3 +82,20 @@ fn shared_cases() {
         assert!(found.contains(part), "{}: {found:?}", case["name"]);
     }
 }
+
+#[test]
+fn declared_limit_stops_the_runs_of_a_job_that_cannot_become_a_dead_letter() {
+    let mut job = ReceivedJob::default();
+    job.keeps_retrying = true;
+    let retries = Retries::new(2, Some(&job), Some(1));
+    let attempt = Attempt {
+        retries,
+        awaits_start: false,
+        is_committed: false,
+    };
+    let fate = attempt.fate(Ending::Failed(retries.exhausted().unwrap()));
+    assert!(matches!(
+        fate.settlement,
+        Settlement::Nack(_, Delay::Worker, None)
+    ));
+}
