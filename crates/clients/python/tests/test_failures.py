@@ -12,14 +12,15 @@ import os
 import laneway
 
 def blocking(job):
-    job.progress(object())
+    job.add("outside a workflow", {})
 
 async def awaiting(job):
-    job.progress(object())
+    await job.add("outside a workflow", {})
 
 queue = laneway.Client().message_queue(os.environ["QUEUE"])
 other = laneway.AsyncClient().message_queue(os.environ["QUEUE"] + "-async")
-queue.job(blocking), queue.job(awaiting), other.job(awaiting)
+for owner, function in [(queue, blocking), (queue, awaiting), (other, awaiting)]:
+    owner.job(function, max_attempts=1)
 """
 
 
@@ -56,7 +57,7 @@ def test_a_stack_starts_at_the_jobs_function(tmp_path, url, client, name, mode):
         for job, suffix in [("blocking", ""), ("awaiting", ""), ("awaiting", "-async")]:
             error_of(handle := shop.send(job, suffix))
             [progress] = client.find_message(handle.id)["progress"]
-            assert re.findall(r", in (\S+)", progress["failures"][-1]["stack"])[:2] == [job, "progress"]
+            assert re.findall(r", in (\S+)", progress["failures"][-1]["stack"])[:2] == [job, "add"]
 
 
 @pytest.mark.parametrize(("kind", "status"), [("standard", 400), ("lane", 413)])
