@@ -22,35 +22,34 @@ use crate::walkthrough;
 /// The differences that are no faults: they correct a wrong result, close a security hole, or change only
 /// internals that an old test relies on. Each has the check that finds it, the name under which it is
 /// reported, and the reason. A new release starts with an empty list.
+#[rustfmt::skip]
 const ACCEPTED: &[(Check, &str, &str)] = &[
-    (
-        Check::Python,
-        "test_options.py::test_the_table_has_each_option_with_its_default[Message queue options]",
-        NEW_OPTIONS,
-    ),
-    (
-        Check::Python,
-        "test_options.py::test_the_table_has_each_option_with_its_default[Lane queue options]",
-        NEW_OPTIONS,
-    ),
-    (
-        Check::Typescript,
-        "the table \"Message queue options\" has each option",
-        NEW_OPTIONS,
-    ),
-    (
-        Check::Typescript,
-        "the table \"Lane queue options\" has each option",
-        NEW_OPTIONS,
-    ),
-    (
-        Check::Rust,
-        "library_jobs::hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried",
-        "progress that is too large no longer fails its job",
-    ),
+    (Check::Python, "test_options.py::test_the_table_has_each_option_with_its_default[Message queue options]", NEW_OPTIONS),
+    (Check::Python, "test_options.py::test_the_table_has_each_option_with_its_default[Lane queue options]", NEW_OPTIONS),
+    (Check::Python, "test_options.py::test_the_table_has_each_flag_of_the_worker_command", NEW_OPTIONS),
+    (Check::Python, "test_worker_rules.py::test_only_last_attempts_wait_for_a_suspect", ISOLATION),
+    (Check::Python, "test_worker_rules.py::test_a_parent_keeps_its_child_out_only_for_a_time[suspect last-3-10]", ISOLATION),
+    (Check::Python, "test_worker_rules.py::test_a_parent_keeps_its_child_out_only_for_a_time[last suspect-3-10]", ISOLATION),
+    (Check::Python, "test_worker_rules.py::test_a_parent_keeps_its_child_out_only_for_a_time[suspect suspect-3-10]", ISOLATION),
+    (Check::Python, "test_job_functions.py::test_a_job_backs_off_if_its_queue_has_no_dead_letter_queue", OWN_LIMIT),
+    (Check::Python, "test_attempts.py::test_a_spent_task_that_cannot_be_cancelled_is_held", OWN_LIMIT),
+    (Check::Python, "test_job_functions.py::test_what_no_retry_can_fix_is_dead_lettered_at_once", PROGRESS),
+    (Check::Python, "test_failures.py::test_a_stack_starts_at_the_jobs_function[--concurrency]", PROGRESS),
+    (Check::Python, "test_failures.py::test_a_stack_starts_at_the_jobs_function[--processes]", PROGRESS),
+    (Check::Typescript, "the table \"Message queue options\" has each option", NEW_OPTIONS),
+    (Check::Typescript, "the table \"Lane queue options\" has each option", NEW_OPTIONS),
+    (Check::Typescript, "the table has each flag of the worker command", NEW_OPTIONS),
+    (Check::Typescript, "the rules hold with LANEWAY_TEST_SEED=19", ISOLATION),
+    (Check::Typescript, "a cluster that refuses a delay gets a plain release", ISOLATION),
+    (Check::Typescript, "a job backs off if its queue has no dead-letter queue", OWN_LIMIT),
+    (Check::Typescript, "a value that the broker cannot take dead-letters only its own job", PROGRESS),
+    (Check::Rust, "library_jobs::hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried", PROGRESS),
 ];
 
 const NEW_OPTIONS: &str = "the old manual lacks the options that were added since";
+const ISOLATION: &str = "three lost leases isolate a job for 1 s, so that long jobs resume after deploys";
+const OWN_LIMIT: &str = "a job fails at its own limit also without a dead-letter queue";
+const PROGRESS: &str = "progress that the broker cannot take no longer fails its job";
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
 const PAGES: [&str; 7] = [
