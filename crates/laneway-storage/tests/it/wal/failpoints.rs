@@ -72,7 +72,9 @@ fn work(dir: &Path, acks: &mut std::fs::File, segments_max: u32, rounds: std::op
                     done,
                 )
             });
-            writeln!(acks, "{} {}", partition.0, index + 1).unwrap();
+            // One write, because another thread may end the process between two.
+            let line = format!("{} {}\n", partition.0, index + 1);
+            acks.write_all(line.as_bytes()).unwrap();
         }
         if round % 5 == 4 {
             for partition in [P0, P1] {
