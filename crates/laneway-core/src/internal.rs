@@ -4,13 +4,13 @@ pub use crate::command::recovery::RecoveryCommand;
 pub use crate::command::redirect::FinishRedirect;
 pub use crate::lane_offsets::LaneOffsets;
 pub use crate::lane_pack::LanePack;
-pub use crate::memory::{BytesByKind, BytesByStage, Growth, Owner, RowKind, Stage};
+pub use crate::memory::{BytesByKind, BytesByStage, Growth, Owner, QUEUE_POINTER_BYTES, RowKind, Stage};
 pub use crate::messages::on_expired::OnExpired;
 pub use crate::parking::{
     CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Correction, Intervened, Intervention, LaneAction,
     MessageAction, Parked, ParkedLane, Parking, ParkingRow,
 };
-pub use crate::partition::LaneSizes;
+pub use crate::partition::{LaneSizes, QueuePool};
 
 /// The recent failures of messages.
 pub mod history {

@@ -14,6 +14,9 @@ pub use self::owner::{BytesByStage, Owner, Stage};
 /// A row's key, its share of a tree node, and one index entry.
 pub(crate) const ROW_BYTES: u64 = 128;
 
+/// What a message queue takes in a partition that has never had one of its messages.
+pub const QUEUE_POINTER_BYTES: u64 = 16;
+
 /// A string's header, and what the allocator adds.
 const ALLOCATION_BYTES: u64 = 48;
 

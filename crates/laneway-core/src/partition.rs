@@ -52,7 +52,7 @@ pub use counts::{LaneCounts, QueueCounts, Totals};
 #[doc(hidden)]
 pub use dormant::LaneSizes;
 #[doc(hidden)]
-pub use messages::GroupShare;
+pub use messages::{GroupShare, QueuePool};
 pub use messages::{MessageCounts, MessageTables, MessageView};
 pub use query::{GroupView, LaneView};
 #[doc(hidden)]

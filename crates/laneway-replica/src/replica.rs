@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::QueuePool;
 use laneway_raft::{AppliedState, CheckpointName, FsmMsg, Group, GroupOptions, Peers, node_number};
 use laneway_storage::FileError;
 use laneway_storage::checkpoint::MANIFEST_NAME;
@@ -46,6 +47,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) ready: Arc<dyn ReadySink>,
     pub(crate) counters: Arc<NodeCounters>,
     pub(crate) retention_notes: Arc<RetentionNotes>,
+    pub(crate) queue_pool: QueuePool,
     pub(crate) memory: MemoryAccount,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) limits: Arc<NodeLimits>,

@@ -9,7 +9,7 @@ use crate::ids::QueueId;
 use crate::memory::{Gauge, Growth, RowKind, WeighedKey, Weight, content_bytes, count};
 use crate::messages::exceptions::is_exception;
 use crate::messages::metadata::Setting;
-use crate::messages::{AdminAction, AdminCommand, QueueAction, QueueKey, QueuePatch};
+use crate::messages::{AdminAction, AdminCommand, AdminKey, QueueAction, QueueKey, QueuePatch};
 use crate::registry::{RegistryKey, RegistryRow, Table, Write, tables};
 use crate::settings::QueueSettings;
 
@@ -46,7 +46,10 @@ impl WeighedKey for CatalogRowKey {
 impl CatalogTables {
     pub(super) fn weight(&self, key: CatalogRowKey) -> Weight {
         let row = self.row(key).filter(|_| key != CatalogRowKey::Meta);
-        Weight::unowned(row.map_or(0, |row| ROW_BYTES + content_bytes(&row)))
+        // The node's partitions share a second copy of each message queue.
+        let is_shared = matches!(key, CatalogRowKey::Messages(AdminKey::Queue(_)));
+        let copies = if is_shared { 2 } else { 1 };
+        Weight::unowned(row.map_or(0, |row| copies * (ROW_BYTES + content_bytes(&row))))
     }
 }
 

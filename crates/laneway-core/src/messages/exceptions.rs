@@ -95,11 +95,7 @@ impl Queue {
 
     /// Whether a limit or a pause can hold back one group.
     pub fn limits_groups(&self) -> bool {
-        self.key_limit().is_set() || self.exception_entries().next().is_some()
-    }
-
-    pub(crate) fn exception_entries(&self) -> impl Iterator<Item = (&str, &str)> {
-        entries(&self.settings.metadata, PREFIX)
+        self.key_limit().is_set() || entries(&self.settings.metadata, PREFIX).next().is_some()
     }
 }
 

@@ -282,7 +282,7 @@ impl PartitionMachine {
                 let growths = parts.iter().map(MessagePart::growth);
                 growths.fold(of_transaction(transaction), Growth::and)
             }
-            Command::Messages(command) => command.growth().lasting(self.messages().lifetime_seconds(command)),
+            Command::Messages(command) => self.messages().growth(command),
             Command::Controls(ControlCommand::History(HistoryCommand::Describe(_, details))) => {
                 Growth::New(RECORD_BYTES + count(details.bytes()))
             }

@@ -20,6 +20,8 @@ mod order;
 mod page;
 mod parking;
 mod query;
+mod queue_pool;
+mod queue_table;
 mod queues;
 mod receive;
 mod redrive;
@@ -40,6 +42,7 @@ mod workflows;
 pub use controls::groups::GroupShare;
 pub use index::MessageCounts;
 pub use query::MessageView;
+pub use queue_pool::QueuePool;
 
 use std::collections::BTreeMap;
 
@@ -53,7 +56,7 @@ use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation, Position,
-    QueueState, Rejection,
+    Rejection,
 };
 use crate::parking::Parking;
 use crate::reply::{Effect, Outcome, Reply, StoreChange};
@@ -63,6 +66,7 @@ use crate::tracker::Tracker;
 use expiring::{Expiring, Unpadded};
 use index::Index;
 use page::Page;
+use queue_table::QueueTable;
 use redrive::HoldKind;
 
 /// Jobs that any command starts, skips, cancels or forgets beside its own work.
@@ -72,7 +76,7 @@ const ROUND_JOBS_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub struct MessageTables {
     lanes_created: u64,
-    queues: BTreeMap<QueueId, QueueState>,
+    queues: QueueTable,
     lanes: BTreeMap<LaneId, MessageLane>,
     pages: BTreeMap<Position, Page>,
     acks: Expiring<Unpadded>,
@@ -117,6 +121,12 @@ impl PartitionMachine {
     /// The message queues, for queries.
     pub fn messages(&self) -> &MessageTables {
         &self.tables.messages
+    }
+
+    /// Shares the settings of message queues with the other machines of `pool`. Call it before loading rows.
+    #[doc(hidden)]
+    pub fn use_queue_pool(&mut self, pool: &QueuePool) {
+        self.tables.messages.queues.pool = pool.clone();
     }
 
     pub(super) fn apply_message_command(&mut self, command: MessageCommand) -> Outcome {

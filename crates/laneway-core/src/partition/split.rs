@@ -111,6 +111,8 @@ impl PartitionMachine {
         self.tables.split = Some(split);
         self.rebuild_index()
             .expect("no row refers to a row of another slot");
+        // A queue whose lanes have all moved has lost its index.
+        self.weigh_all_rows();
         outcome
     }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
+use crate::ids::QueueId;
+use crate::messages::MessageKey;
 use crate::rows::RowKey;
 
 /// So many consecutive keys share one entry, which would otherwise be larger than a kept reply itself.
@@ -18,7 +20,10 @@ pub(crate) trait TrackedKey: Copy + Ord {
 
 impl TrackedKey for RowKey {
     fn sequence(&mut self) -> Option<&mut u64> {
-        let (Self::Request(number) | Self::Settled(number)) = self else {
+        let (Self::Request(number)
+        | Self::Settled(number)
+        | Self::Messages(MessageKey::Queue(QueueId(number)))) = self
+        else {
             return None;
         };
         Some(number)

@@ -45,7 +45,7 @@ impl Leader<'_> {
     pub(crate) async fn upcoming_deletions(&self) -> Result<Vec<(QueueId, WallTime)>, RequestError> {
         let candidates = self.query(|tables, now| {
             let mut candidates = Vec::new();
-            for queue in tables.queues() {
+            for queue in tables.queues_with_lanes() {
                 let (id, seconds) = (queue.queue_id(), retention_seconds(queue));
                 let cutoff = warning_cutoff(now.wall, seconds);
                 if tables.needs_expiry(id, cutoff) && tables.retention_deletes(id) {

@@ -25,7 +25,7 @@ use crate::routing::features::known_level;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A pass visits every queue, so the pause grows with their number.
+/// A pass visits every queue that has a lane, so the pause grows with their number.
 const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
 
 /// Pauses between two passes over a partition that has not changed.
@@ -42,6 +42,8 @@ const EXPIRY_LANES_MAX: usize = 2_048;
 
 #[derive(Default)]
 struct Work {
+    has_queues: bool,
+    /// Those that have a lane here.
     queues: u32,
     dead_letters: Vec<QueueId>,
     /// Queues with failed jobs and no dead-letter queue.
@@ -75,12 +77,13 @@ impl Work {
             needs_free_cancels: tables.needs_free_cancels(),
             has_packable_jobs: tables.has_packable_jobs(),
             parked: tables.parked_workflows() as u64,
+            has_queues: tables.queues().next().is_some(),
             ..Self::default()
         };
-        for queue in tables.queues() {
+        for queue in tables.queues_with_lanes() {
             let (id, cutoff) = (queue.queue_id(), queue.settings.retention_cutoff(now.wall));
             work.queues += 1;
-            if expires(queue) && tables.lane_count(id) > 0 {
+            if expires(queue) {
                 work.temporary.push(id);
             }
             work.dead_letters
@@ -110,7 +113,7 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     owner.parked.lock().insert(partition.id, work.parked);
     owner.count_ends(partition);
     owner.drop_deleted(partition, &work.temporary);
-    if work.queues == 0 && !work.trim && !work.has_records {
+    if !work.has_queues && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }
     known_level(&owner.replicas)?;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_core::catalog::{CatalogChange, CatalogCommand, GroupCommand};
-use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::{Growth, RowKind};
+use laneway_core::catalog::{CatalogCommand, GroupCommand};
+use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::internal::{Growth, QUEUE_POINTER_BYTES, RowKind};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::memory::policy::Level;
@@ -209,8 +209,9 @@ impl AtLeader for ReplicaExcess {
     }
 }
 
-/// Admits what a catalog command adds to this node's partitions, which cannot reject it later. Each gets a
-/// copy of a queue or group, and a new group gets a cursor in every lane.
+/// Admits what a catalog command adds to this node's partitions, which cannot reject it later. They share
+/// one copy of a message queue. Each gets its own of a lane queue or group, and a group gets a cursor in
+/// every lane.
 pub(super) async fn admit_copies(
     replicas: &Replicas,
     command: &CatalogCommand,
@@ -229,16 +230,10 @@ pub(super) async fn admit_copies(
         return Ok(None);
     }
     let partitions = replicas.partitions();
-    let mut bytes = growth.bytes() * partitions.len() as u64;
-    if matches!(command, CatalogCommand::Messages(_)) && growth.is_new() {
-        // Nothing is charged for deferred copies yet, so a new queue must leave room for them.
-        let all = growth.with_bytes(bytes + growth.bytes() * deferred_copies(replicas));
-        drop(
-            replicas
-                .memory()
-                .admit_definition(MemoryKind::Partitions, all, None)?,
-        );
-    }
+    let mut bytes = match command {
+        CatalogCommand::Messages(_) => growth.bytes() + QUEUE_POINTER_BYTES * partitions.len() as u64,
+        _ => growth.bytes() * partitions.len() as u64,
+    };
     if let Some(queue) = grouped {
         let mut looks = Vec::with_capacity(partitions.len());
         for partition in &partitions {
@@ -250,18 +245,6 @@ pub(super) async fn admit_copies(
     replicas
         .memory()
         .admit_definition(MemoryKind::Partitions, growth.with_bytes(bytes), None)
-}
-
-/// How many copies of new queues this node's partitions have deferred.
-fn deferred_copies(replicas: &Replicas) -> u64 {
-    let due = CatalogVersion(replicas.catalog.progress().due);
-    let mut created = replicas.catalog.machine().changes_since(due);
-    created.retain(|change| matches!(change, CatalogChange::PutMessageQueue(_)));
-    let lacking = replicas.partitions().into_iter().map(|partition| {
-        let copied = *partition.catalog_version.borrow();
-        created.len() - created.partition_point(|change| change.version().0 <= copied)
-    });
-    lacking.sum::<usize>() as u64
 }
 
 /// Frees `room` once this node's partitions have applied the catalog up to `version`, and so have charged

@@ -31,6 +31,7 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
         ..Limits::default()
     };
     let mut machine = PartitionMachine::new(id, limits);
+    machine.use_queue_pool(&context.queue_pool);
     let stores = Arc::new(open_stores(id, &recovery)?);
     let mut gaps = BTreeSet::new();
     if let Some(cut) = recovery.load(&mut machine)? {

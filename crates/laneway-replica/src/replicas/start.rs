@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
+use laneway_core::internal::QueuePool;
 use laneway_raft::Peers;
 use laneway_storage::rows::RowStore;
 use laneway_storage::wal::Wal;
@@ -75,6 +76,7 @@ impl Setup {
             ready: self.ready,
             counters: Arc::default(),
             retention_notes: Arc::default(),
+            queue_pool: QueuePool::default(),
             memory: MemoryAccount::with_plan(self.settings.memory_plan()),
             clock: Arc::new(
                 ClusterClock::new(self.seams.clock, others).moved_by(&self.settings.clock_offset_us),

@@ -2,7 +2,7 @@
 
 use super::MessageTables;
 use super::expiring::Unpadded;
-use super::index::{Index, PageSummary, QueueIndex};
+use super::index::{Index, PageSummary};
 use super::page::Page;
 use super::send::lane_id;
 use crate::ids::{LaneId, Offset, SLOTS};
@@ -89,7 +89,7 @@ impl MessageTables {
                 self.lanes_created = count
             }
             (MessageKey::Queue(id), MessageRow::Queue(state)) if id == state.queue.queue_id() => {
-                self.queues.insert(id, *state);
+                self.queues.insert(*state);
             }
             (MessageKey::Lane(id), MessageRow::Lane(lane)) if lane.name.slot.0 < SLOTS => {
                 self.lanes.insert(id, *lane);
@@ -185,7 +185,7 @@ impl MessageTables {
             MessageKey::LaneCounter => self.lanes_created = 0,
             MessageKey::RaisedLimits => self.has_raised_limits = false,
             MessageKey::FreeCancels => self.has_free_cancels = false,
-            MessageKey::Queue(id) => drop(self.queues.remove(&id)),
+            MessageKey::Queue(id) => self.queues.remove(&id),
             MessageKey::Lane(id) => drop(self.lanes.remove(&id)),
             MessageKey::Page(page) => drop(self.pages.remove(&page)),
             MessageKey::Acks(key) => self.acks.remove(key),
@@ -222,10 +222,12 @@ impl MessageTables {
         let counter = Some(RowKey::Messages(MessageKey::LaneCounter));
         let raised = Some(RowKey::Messages(MessageKey::RaisedLimits));
         let free = Some(RowKey::Messages(MessageKey::FreeCancels));
+        let queue_key = |id| RowKey::Messages(MessageKey::Queue(id));
+        let queues = self.queues.ids_after(move |id| Some(queue_key(id)) <= after);
         counter
             .filter(|_| self.lanes_created > 0 && after < counter)
             .into_iter()
-            .chain(keys!(&self.queues, MessageKey::Queue))
+            .chain(queues.map(queue_key))
             .chain(keys!(&self.lanes, MessageKey::Lane))
             .chain(keys!(&self.pages, MessageKey::Page))
             .chain(self.acks.keys_after(after, MessageKey::Acks))
@@ -244,15 +246,7 @@ impl MessageTables {
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
-        let queues = self
-            .queues
-            .iter()
-            .map(|(id, state)| (*id, QueueIndex::new(&state.queue)))
-            .collect();
-        self.index = Index {
-            queues,
-            ..Index::default()
-        };
+        self.index = Index::default();
         if let Some(orphan) = self
             .pages
             .keys()
@@ -274,7 +268,7 @@ impl MessageTables {
             if !self.is_consistent(id, lane) {
                 return Err(LoadError::Lane { lane: id });
             }
-            self.index.add_lane(id, lane);
+            self.index.add_lane(id, lane, &self.queues[&lane.queue].queue);
             for (page, records) in self.pages.range(Position::start_of(id)..=Position::end_of(id)) {
                 let summary = PageSummary::of(&records.to_row(page.offset));
                 self.index

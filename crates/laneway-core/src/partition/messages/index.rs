@@ -7,6 +7,7 @@
 //! - A *scheduled* lane holds a slot's messages that are not due yet.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use super::MessageTables;
 use super::controls::index::ControlIndex;
@@ -23,7 +24,7 @@ use crate::time::{LeaseTime, WallTime};
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Index {
-    pub(super) queues: BTreeMap<QueueId, QueueIndex>,
+    pub(super) queues: QueueIndexes,
     /// Lanes of purged or deleted queues, by queue and generation.
     pub(super) dead: BTreeMap<(QueueId, u64), BTreeSet<LaneId>>,
     /// The earliest deadline of each queue.
@@ -34,6 +35,37 @@ pub(super) struct Index {
     pub(super) key_deadlines: BTreeSet<(LeaseTime, SlotKey)>,
     pub(super) jobs: JobIndex,
     pub(super) steps: StepIndex,
+}
+
+/// The indexes of the queues that have a live lane here. Indexing it with any other queue gives an empty one.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct QueueIndexes(BTreeMap<QueueId, Box<QueueIndex>>);
+
+impl QueueIndexes {
+    pub(super) fn get(&self, queue: &QueueId) -> Option<&QueueIndex> {
+        self.0.get(queue).map(Box::as_ref)
+    }
+
+    pub(super) fn remove(&mut self, queue: &QueueId) -> Option<Box<QueueIndex>> {
+        self.0.remove(queue)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &QueueId> {
+        self.0.keys()
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &QueueIndex> {
+        self.0.values().map(Box::as_ref)
+    }
+}
+
+impl std::ops::Index<&QueueId> for QueueIndexes {
+    type Output = QueueIndex;
+
+    fn index(&self, queue: &QueueId) -> &QueueIndex {
+        static EMPTY: LazyLock<QueueIndex> = LazyLock::new(QueueIndex::default);
+        self.get(queue).unwrap_or_else(|| &EMPTY)
+    }
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -71,7 +103,7 @@ pub(super) struct QueueIndex {
     pub(super) by_source: BTreeMap<QueueId, MessageCounts>,
     pub(super) stuck: StuckIndex,
     pub(super) controls: ControlIndex,
-    /// Present while the queue has per-key limits, or a paused group.
+    /// Present while the queue takes groups, or has per-key limits.
     pub(super) keys: Option<Box<KeyIndex>>,
 }
 
@@ -163,11 +195,16 @@ impl PageSummary {
 
 impl Index {
     pub(super) fn queue_mut(&mut self, queue: QueueId) -> &mut QueueIndex {
-        self.queues.get_mut(&queue).expect("a live queue has an index")
+        self.queues.0.get_mut(&queue).expect("the queue has a live lane")
     }
 
-    pub(super) fn add_lane(&mut self, id: LaneId, lane: &MessageLane) {
-        let index = self.queue_mut(lane.queue);
+    pub(super) fn add_lane(&mut self, id: LaneId, lane: &MessageLane, queue: &Queue) {
+        let index = self.queues.0.entry(lane.queue).or_insert_with(|| {
+            Box::new(QueueIndex {
+                keys: KeyIndex::of(queue),
+                ..QueueIndex::default()
+            })
+        });
         index.lanes.insert(id);
         index.names.insert(lane.name.clone(), id);
         index.lanes_by_age.insert((lane.oldest, id));
@@ -221,13 +258,6 @@ pub(super) fn ready_rank(lane: &MessageLane) -> Option<u64> {
 }
 
 impl QueueIndex {
-    pub(super) fn new(queue: &Queue) -> Self {
-        Self {
-            keys: KeyIndex::of(queue),
-            ..Self::default()
-        }
-    }
-
     pub(super) fn next_deadline(&self) -> Option<LeaseTime> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
@@ -264,6 +294,8 @@ impl MessageTables {
 
     /// Updates which background work a live lane needs, and returns whether it has a message to deliver.
     pub(super) fn classify(&mut self, id: LaneId) -> bool {
+        #[cfg(test)]
+        super::tests::count_lane_visit();
         self.classify_stuck(id);
         let lane = &self.lanes[&id];
         let first = self

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use super::MessageTables;
 use crate::ids::{LaneId, QueueId};
-use crate::memory::{Growth, ROW_BYTES, RowKind, Stage, WeighedKey, Weight, content_bytes, count, row_bytes};
+use crate::memory::{
+    Growth, QUEUE_POINTER_BYTES, ROW_BYTES, RowKind, Stage, WeighedKey, Weight, content_bytes, count,
+    row_bytes,
+};
 use crate::messages::controls::{ControlItem, ControlOp};
 use crate::messages::forms::{receive_op, settle_op};
 use crate::messages::jobs::{
@@ -18,8 +21,14 @@ use crate::messages::{
 use crate::parking::MessageAction;
 use crate::state::MessagePart;
 
-/// A queue's indexes.
-const QUEUE_BYTES: u64 = 2048;
+/// A queue's row once it differs from the initial one, without its redrive.
+const QUEUE_STATE_BYTES: u64 = 224;
+
+/// The indexes of a queue that has a lane.
+const QUEUE_INDEX_BYTES: u64 = 2048;
+
+/// A group's pause or own limit in those indexes.
+const EXCEPTION_INDEX_BYTES: u64 = 64;
 
 /// A lane with its indexes and its entry in the payload store. Its group is stored twice beside this.
 const LANE_BYTES: u64 = 640;
@@ -97,10 +106,7 @@ impl MessageTables {
     pub(in crate::partition) fn weight(&self, key: MessageKey) -> Weight {
         match key {
             MessageKey::LaneCounter | MessageKey::RaisedLimits | MessageKey::FreeCancels => Weight::default(),
-            MessageKey::Queue(id) => {
-                let state = self.queues.get(&id);
-                Weight::unowned(state.map_or(0, |state| QUEUE_BYTES + content_bytes(state)))
-            }
+            MessageKey::Queue(id) => Weight::unowned(self.queue_bytes(id)),
             MessageKey::Lane(id) => {
                 let lane = self.lanes.get(&id);
                 lane.map_or_else(Weight::default, |lane| lane.weight(lane_bytes(&lane.name.group)))
@@ -153,6 +159,33 @@ impl MessageTables {
         }
     }
 
+    /// The catalog counts the settings, which all of a node's partitions share.
+    fn queue_bytes(&self, id: QueueId) -> u64 {
+        if !self.queues.contains_key(&id) {
+            return 0;
+        }
+        let state = self
+            .queues
+            .own(id)
+            .map_or(0, |state| QUEUE_STATE_BYTES + content_bytes(&state.redrive));
+        let index = self.index.queues.get(&id).map_or(0, |index| {
+            let exceptions = index.keys.as_ref().map_or(0, |keys| keys.exception_count());
+            QUEUE_INDEX_BYTES + EXCEPTION_INDEX_BYTES * count(exceptions)
+        });
+        QUEUE_POINTER_BYTES + state + index
+    }
+
+    /// Like [`MessageCommand::growth`], with what the first lane of a queue brings.
+    pub(in crate::partition) fn growth(&self, command: &MessageCommand) -> Growth {
+        let growth = command.growth().lasting(self.lifetime_seconds(command));
+        if let MessageCommand::Queue { queue, .. } = command
+            && self.lane_count(*queue) == 0
+        {
+            return growth.with_bytes(growth.bytes() + QUEUE_STATE_BYTES + QUEUE_INDEX_BYTES);
+        }
+        growth
+    }
+
     /// The weight of a row that has its lane's owner. Such a row must be removed before the lane.
     fn weight_in(&self, lane: LaneId, bytes: u64) -> Weight {
         if bytes > 0
@@ -173,7 +206,7 @@ impl MessageTables {
     }
 
     /// The `expiresAfter` of the queue that the command sends to.
-    pub(in crate::partition) fn lifetime_seconds(&self, command: &MessageCommand) -> Option<u64> {
+    fn lifetime_seconds(&self, command: &MessageCommand) -> Option<u64> {
         let MessageCommand::Queue { queue, operation, .. } = command else {
             return None;
         };
@@ -190,10 +223,10 @@ impl MessageTables {
     /// Whether a transaction's sends take memory while they wait. A standard queue's own few lanes do not
     /// count.
     pub(in crate::partition) fn send_adds_rows(&self, part: &MessagePart) -> bool {
-        let (Some(state), Some(index)) = (self.queues.get(&part.queue), self.index.queues.get(&part.queue))
-        else {
+        let Some(state) = self.queues.get(&part.queue) else {
             return true;
         };
+        let index = &self.index.queues[&part.queue];
         let is_new = |lane: &SendLane| !lane.group.is_empty() && !index.names.contains_key(&lane.name());
         let is_delayed =
             |item: &SendItem| item.delay_seconds.unwrap_or(state.queue.settings.delay_seconds) > 0;

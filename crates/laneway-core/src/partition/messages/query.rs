@@ -74,6 +74,12 @@ impl MessageTables {
         self.queues.values().map(|state| &state.queue)
     }
 
+    /// The queues that have a lane here, and so may have messages.
+    #[doc(hidden)]
+    pub fn queues_with_lanes(&self) -> impl Iterator<Item = &Arc<Queue>> {
+        self.index.queues.keys().map(|id| &self.queues[id].queue)
+    }
+
     /// A lane, if it currently belongs to the queue.
     pub fn lane(&self, queue: QueueId, lane: LaneId) -> Option<&MessageLane> {
         self.live_lane(lane).filter(|lane| lane.queue == queue)

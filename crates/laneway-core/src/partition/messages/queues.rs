@@ -4,33 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Engine;
-use super::index::{QueueIndex, rekey};
-use crate::ids::{Offset, QueueId};
+use super::index::rekey;
+use super::queue_pool::initial_state;
+use crate::ids::QueueId;
 use crate::messages::controls::PurgeWaiting;
 use crate::messages::{
-    DeliveryState, MessageKey, MessageReply, Position, Queue, QueueState, RedriveCounts, RedriveProgress,
+    DeliveryState, MessageKey, MessageReply, Position, Queue, RedriveCounts, RedriveProgress,
 };
 
 impl Engine<'_> {
     pub(super) fn put_queue(&mut self, queue: Arc<Queue>) {
         let id = queue.queue_id();
         self.touch(MessageKey::Queue(id));
-        let total = self
-            .tables
-            .index
-            .queues
-            .entry(id)
-            .or_insert_with(|| QueueIndex::new(&queue))
-            .counts
-            .total();
-        let state = self.tables.queues.entry(id).or_insert_with(|| QueueState {
-            queue: Arc::clone(&queue),
-            generation: 0,
-            tail_max: Offset(0),
-            turn_next: 0,
-            dead_lettered: 0,
-            redrive: None,
-        });
+        let total = self.tables.counts(id).total();
+        let state = self.tables.queues.get(&id).cloned();
+        let mut state = state.unwrap_or_else(|| initial_state(Arc::clone(&queue)));
         let old = std::mem::replace(&mut state.queue, Arc::clone(&queue));
         let redrive_id = |queue: &Queue| queue.redrive.map(|redrive| redrive.id);
         if state.redrive.is_none() || redrive_id(&old) != redrive_id(&queue) {
@@ -42,9 +30,8 @@ impl Engine<'_> {
                 imports: BTreeMap::new(),
             });
         }
-        if old.key_limit() != queue.key_limit() || old.exception_entries().ne(queue.exception_entries()) {
-            self.switch_key_limits(&queue);
-        }
+        self.tables.queues.insert(state);
+        self.switch_key_limits(&old, &queue);
         if old.parks() != queue.parks() {
             self.switch_parking(&queue);
         }
@@ -76,8 +63,6 @@ impl Engine<'_> {
     pub(super) fn purge(&mut self, queue: QueueId) -> u64 {
         let purged = self.tables.counts(queue).total();
         self.retire_lanes(queue);
-        let index = QueueIndex::new(&self.tables.queues[&queue].queue);
-        self.tables.index.queues.insert(queue, index);
         self.queue_mut(queue).generation += 1;
         purged
     }
@@ -121,14 +106,14 @@ impl Engine<'_> {
     /// Leaves the lanes to later trims, so that a large queue does not stall the partition.
     fn retire_lanes(&mut self, queue: QueueId) {
         self.notify(queue);
+        self.touch(MessageKey::Queue(queue));
         let index = &mut self.tables.index;
-        let retired = index.queues.remove(&queue).expect("a live queue has an index");
+        let Some(retired) = index.queues.remove(&queue) else {
+            return;
+        };
         rekey(&mut index.deadlines, queue, retired.next_deadline(), None);
         rekey(&mut index.due, queue, retired.controls.next_due(), None);
-        if !retired.lanes.is_empty() {
-            index
-                .dead
-                .insert((queue, self.tables.queues[&queue].generation), retired.lanes);
-        }
+        let generation = self.tables.queues[&queue].generation;
+        index.dead.insert((queue, generation), retired.lanes);
     }
 }

@@ -228,7 +228,7 @@ impl MessageTables {
     pub fn interchangeable_lanes(&self, queue: QueueId) -> Option<Vec<LaneId>> {
         let top = self.top_priority(queue);
         let mut lanes = Vec::new();
-        let index = self.index.queues.get(&queue)?;
+        let index = self.queue(queue).map(|_| &self.index.queues[&queue])?;
         for (_, id) in &index.ready {
             let (priority, key) = self.lanes[id].name.priority_and_key();
             if Some(priority) != top {

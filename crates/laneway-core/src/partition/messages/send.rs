@@ -186,7 +186,10 @@ impl Engine<'_> {
             redrive_end: None,
         };
         self.touch(MessageKey::Lane(id));
-        self.tables.index.add_lane(id, &lane);
+        // The queue's first lane brings its index, which the queue's row weighs.
+        self.touch(MessageKey::Queue(queue));
+        let tables = &mut *self.tables;
+        tables.index.add_lane(id, &lane, &tables.queues[&queue].queue);
         self.tables.lanes.insert(id, lane);
         id
     }

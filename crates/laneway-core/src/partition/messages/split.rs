@@ -51,8 +51,8 @@ impl PartitionMachine {
         let tables = self.messages();
         let shares = tables
             .queues
-            .iter()
-            .map(|(id, state)| (*id, tables.redrive_share(state, &moves)));
+            .values()
+            .map(|state| (state.queue.queue_id(), tables.redrive_share(state, &moves)));
         for (queue, share) in shares.filter(|(_, share)| *share > 0).collect::<Vec<_>>() {
             if let Some(progress) = &mut self.message_engine().queue_mut(queue).redrive {
                 progress.counts.total -= share;

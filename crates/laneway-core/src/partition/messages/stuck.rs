@@ -152,7 +152,7 @@ impl MessageTables {
     }
 
     pub(in crate::partition) fn stuck_ranking(&self, queue: QueueId) -> Option<&StuckRanking> {
-        Some(&self.index.queues.get(&queue)?.stuck.groups)
+        self.queue(queue).map(|_| &self.index.queues[&queue].stuck.groups)
     }
 
     /// Updates whether a live lane is a stuck FIFO group.

@@ -4,12 +4,15 @@ mod history;
 mod moves;
 mod order;
 mod parking;
+mod queue_cost;
 mod random;
 mod stuck;
+mod tenants;
 mod transaction;
 mod transfer;
 mod workflows;
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use super::MessageTables;
@@ -27,11 +30,21 @@ const NACK: SettleAction = SettleAction::Nack {
     error: None,
 };
 
+thread_local! {
+    static LANE_VISITS: Cell<usize> = const { Cell::new(0) };
+}
+
+pub(super) fn count_lane_visit() {
+    LANE_VISITS.set(LANE_VISITS.get() + 1);
+}
+
 /// A partition with a queue that dead-letters after two receives.
 struct Driver {
     machine: PartitionMachine,
     changes: Vec<StoreChange>,
     nonce: u64,
+    /// How often the last command looked at a lane.
+    lane_visits: usize,
 }
 
 fn resource(number: u64) -> ResourceId {
@@ -63,6 +76,7 @@ impl Driver {
             machine: empty_machine(),
             changes: Vec::new(),
             nonce: 0,
+            lane_visits: 0,
         };
         for (id, dead_letter) in [(SOURCE, policy(2)), (DLQ, None)] {
             driver.apply(MessageCommand::PutQueue(Arc::new(Queue {
@@ -98,7 +112,9 @@ impl Driver {
     /// Also checks that the rows are consistent and that the indexes follow from them.
     fn apply(&mut self, command: MessageCommand) -> MessageReply {
         self.pass(0);
+        LANE_VISITS.set(0);
         let outcome = self.machine.apply(Command::Messages(command));
+        self.lane_visits = LANE_VISITS.get();
         self.changes.extend(outcome.changes);
         let tables = &mut self.machine.tables.messages;
         let maintained = std::mem::take(&mut tables.index);

@@ -142,6 +142,11 @@ impl Engine<'_> {
         if let Some(keys) = &mut index.keys {
             keys.set_lane(id, lane, false);
         }
+        if index.lanes.is_empty() {
+            let queue = lane.queue;
+            self.touch(MessageKey::Queue(queue));
+            self.tables.index.queues.remove(&queue);
+        }
         self.drop_lane(id);
     }
 

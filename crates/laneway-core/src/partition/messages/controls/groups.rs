@@ -89,11 +89,18 @@ impl MessageTables {
         group: Option<&'a str>,
         from: Position,
     ) -> impl Iterator<Item = MessageView<'a>> {
-        let lanes = self.index.queues[&queue].lanes.range(from.lane..);
+        let index = &self.index.queues[&queue];
+        let keys = index.keys.as_ref().zip(group.filter(|group| !group.is_empty()));
+        let lanes: Box<dyn Iterator<Item = LaneId>> = match keys {
+            Some((keys, group)) => Box::new(keys.group_lanes(queue, group).split_off(&from.lane).into_iter()),
+            None => Box::new(index.lanes.range(from.lane..).copied()),
+        };
         lanes
             .filter(move |lane| {
-                group.is_none_or(|group| self.lanes[*lane].name.priority_and_key().1 == group)
+                #[cfg(test)]
+                crate::partition::messages::tests::count_lane_visit();
+                group.is_none_or(|group| self.lanes[lane].name.priority_and_key().1 == group)
             })
-            .flat_map(move |lane| self.messages_from(from.max(Position::start_of(*lane))))
+            .flat_map(move |lane| self.messages_from(from.max(Position::start_of(lane))))
     }
 }

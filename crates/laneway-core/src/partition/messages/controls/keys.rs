@@ -3,6 +3,7 @@
 //! The lanes of a key that is paused or at a limit leave the ready order, so they cost other keys nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,14 +16,23 @@ use crate::partition::messages::index::{PageSummary, rekey, set_member};
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::LeaseTime;
 
-/// The keys of a queue that has per-key limits, or a paused group.
+/// What can hold back the keys of a queue.
 #[derive(Debug, Default, PartialEq)]
-pub(in crate::partition::messages) struct KeyIndex {
+struct KeyLimits {
+    /// False if nothing can.
+    is_set: bool,
     limit: Limit,
     /// The limits that replace `limit`, by the hash of the key.
     own_limits: BTreeMap<u64, Limit>,
     /// The hashes of the paused keys.
     paused: BTreeSet<u64>,
+}
+
+/// The keys of a queue. One that takes groups has this even without limits, so that its first pause or limit
+/// need not visit every key.
+#[derive(Debug, Default, PartialEq)]
+pub(in crate::partition::messages) struct KeyIndex {
+    limits: KeyLimits,
     /// A key has a lane for each priority and source.
     lanes: BTreeSet<(SlotKey, LaneId)>,
     in_flight: BTreeMap<SlotKey, u64>,
@@ -36,28 +46,74 @@ pub(in crate::partition::messages) struct KeyIndex {
 
 /// `None` for messages without a key, which no per-key limit binds.
 fn key_of(lane: &MessageLane) -> Option<SlotKey> {
+    #[cfg(test)]
+    crate::partition::messages::tests::count_lane_visit();
     let (_, key) = lane.name.priority_and_key();
     (!key.is_empty()).then(|| SlotKey {
         queue: lane.queue,
-        hash: xxh3_64(key.as_bytes()),
+        hash: hash_of(key),
         slot: lane.name.slot,
     })
 }
 
+fn hash_of(key: &str) -> u64 {
+    xxh3_64(key.as_bytes())
+}
+
+fn has_key_index(queue: &Queue) -> bool {
+    queue.takes_groups() || queue.limits_groups()
+}
+
+impl KeyLimits {
+    fn of(queue: &Queue) -> Self {
+        let own_limits = queue.group_limits().map(|(key, limit)| (hash_of(key), limit));
+        Self {
+            is_set: queue.limits_groups(),
+            limit: queue.key_limit(),
+            own_limits: own_limits.collect(),
+            paused: queue.group_pauses().map(|(key, _)| hash_of(key)).collect(),
+        }
+    }
+
+    fn limit_of(&self, hash: u64) -> Limit {
+        self.own_limits.get(&hash).copied().unwrap_or(self.limit)
+    }
+
+    /// The hashes of the keys whose limit or pause may differ in `other`, as ascending ranges.
+    fn differences(&self, other: &Self) -> Vec<RangeInclusive<u64>> {
+        if self.limit != other.limit {
+            return vec![0..=u64::MAX];
+        }
+        let limited = self.own_limits.keys().chain(other.own_limits.keys());
+        let changed = limited.filter(|hash| self.limit_of(**hash) != other.limit_of(**hash));
+        let hashes: BTreeSet<_> = changed
+            .chain(self.paused.symmetric_difference(&other.paused))
+            .collect();
+        hashes.into_iter().map(|hash| *hash..=*hash).collect()
+    }
+}
+
 impl KeyIndex {
     pub(in crate::partition::messages) fn of(queue: &Queue) -> Option<Box<Self>> {
-        let hash = |key: &str| xxh3_64(key.as_bytes());
-        queue.limits_groups().then(|| {
+        has_key_index(queue).then(|| {
             Box::new(Self {
-                limit: queue.key_limit(),
-                own_limits: queue
-                    .group_limits()
-                    .map(|(key, limit)| (hash(key), limit))
-                    .collect(),
-                paused: queue.group_pauses().map(|(key, _)| hash(key)).collect(),
+                limits: KeyLimits::of(queue),
                 ..Self::default()
             })
         })
+    }
+
+    pub(in crate::partition::messages) fn exception_count(&self) -> usize {
+        self.limits.own_limits.len() + self.limits.paused.len()
+    }
+
+    fn set_limits(&mut self, limits: KeyLimits) {
+        if !limits.is_set {
+            self.held_by_rate.clear();
+            self.held_by_in_flight.clear();
+            self.held_by_pause.clear();
+        }
+        self.limits = limits;
     }
 
     pub(in crate::partition::messages) fn set_lane(&mut self, id: LaneId, lane: &MessageLane, exists: bool) {
@@ -81,7 +137,7 @@ impl KeyIndex {
     }
 
     fn limit_of(&self, key: SlotKey) -> Limit {
-        self.own_limits.get(&key.hash).copied().unwrap_or(self.limit)
+        self.limits.limit_of(key.hash)
     }
 
     fn room(&self, key: SlotKey) -> u64 {
@@ -90,15 +146,49 @@ impl KeyIndex {
     }
 
     fn lanes_of(&self, key: SlotKey) -> Vec<LaneId> {
-        let lanes = self.lanes.range((key, LaneId(0))..=(key, LaneId(u64::MAX)));
-        lanes.map(|(_, lane)| *lane).collect()
+        self.lanes_in(key..=key).collect()
+    }
+
+    fn lanes_in(&self, keys: RangeInclusive<SlotKey>) -> impl Iterator<Item = LaneId> {
+        let range = (*keys.start(), LaneId(0))..=(*keys.end(), LaneId(u64::MAX));
+        self.lanes.range(range).map(|(_, lane)| *lane)
+    }
+
+    /// The lanes of a group in all slots, and those of any other with the same hash.
+    pub(super) fn group_lanes(&self, queue: QueueId, group: &str) -> BTreeSet<LaneId> {
+        let hash = hash_of(group);
+        self.lanes_in(keys_of(queue, hash..=hash)).collect()
     }
 }
 
 impl MessageTables {
+    /// The queue's keys, if a limit or a pause can hold one back.
+    fn limited_keys(&self, queue: QueueId) -> Option<&KeyIndex> {
+        self.index.queues[&queue]
+            .keys
+            .as_deref()
+            .filter(|keys| keys.limits.is_set)
+    }
+
     fn limited_key(&self, id: LaneId) -> Option<(&KeyIndex, SlotKey)> {
         let lane = &self.lanes[&id];
-        Some((self.index.queues[&lane.queue].keys.as_deref()?, key_of(lane)?))
+        Some((self.limited_keys(lane.queue)?, key_of(lane)?))
+    }
+
+    /// Indexes the keys of all of a queue's lanes.
+    fn index_keys(&self, queue: &Queue) -> Option<Box<KeyIndex>> {
+        let mut keys = KeyIndex::of(queue)?;
+        for &lane in &self.index.queues[&queue.queue_id()].lanes {
+            let row = &self.lanes[&lane];
+            keys.set_lane(lane, row, true);
+            for (_, records) in self
+                .pages
+                .range(Position::start_of(lane)..=Position::end_of(lane))
+            {
+                keys.recount(row, 0, PageSummary::of(records).counts.in_flight);
+            }
+        }
+        Some(keys)
     }
 
     fn key_debt_us(&self, key: SlotKey, now: LeaseTime) -> u64 {
@@ -112,7 +202,7 @@ impl MessageTables {
         let Some((index, key)) = self.limited_key(id) else {
             return has_message;
         };
-        let is_paused = index.paused.contains(&key.hash);
+        let is_paused = index.limits.paused.contains(&key.hash);
         let is_wanted = has_message && !is_paused;
         let is_full = index.room(key) == 0;
         let is_blocked = self
@@ -205,12 +295,7 @@ impl Engine<'_> {
         } else {
             self.remove_row(MessageKey::KeyRate(key));
         }
-        let keys = self
-            .tables
-            .index
-            .queues
-            .get(&key.queue)
-            .and_then(|index| index.keys.as_ref());
+        let keys = self.tables.limited_keys(key.queue);
         for lane in keys.map(|keys| keys.lanes_of(key)).unwrap_or_default() {
             self.update_ready(lane);
             self.notify(key.queue);
@@ -223,34 +308,39 @@ impl Engine<'_> {
         }
     }
 
-    /// Applies changed per-key limits and pauses to the messages that the queue has. Only a key whose rate
-    /// has changed gets a full bucket.
-    pub(in crate::partition::messages) fn switch_key_limits(&mut self, queue: &Queue) {
-        let id = queue.queue_id();
-        let lanes = self.tables.index.queues[&id].lanes.clone();
-        let mut keys = KeyIndex::of(queue);
-        if let Some(keys) = &mut keys {
-            for &lane in &lanes {
-                let row = &self.tables.lanes[&lane];
-                keys.set_lane(lane, row, true);
-                for (_, records) in self
-                    .tables
-                    .pages
-                    .range(Position::start_of(lane)..=Position::end_of(lane))
-                {
-                    keys.recount(row, 0, PageSummary::of(records).counts.in_flight);
-                }
+    /// Applies changed per-key limits and pauses to the lanes of the keys that they concern. Only a key whose
+    /// rate has changed gets a full bucket.
+    ///
+    /// Lanes take their turns in the order in which they become ready, so this order never changes: first the
+    /// keys with a new bucket, and then the other lanes by id.
+    pub(in crate::partition::messages) fn switch_key_limits(&mut self, old: &Queue, new: &Queue) {
+        let id = new.queue_id();
+        let has_lanes = self.tables.lane_count(id) > 0;
+        if !has_lanes && self.tables.key_rates_from(id, None).next().is_none() {
+            return;
+        }
+        if has_lanes && !has_key_index(old) {
+            self.tables.index.queue_mut(id).keys = self.tables.index_keys(new);
+        }
+        let (before, after) = (KeyLimits::of(old), KeyLimits::of(new));
+        let has_new_rate = |key: &SlotKey| before.limit_of(key.hash).rate != after.limit_of(key.hash).rate;
+        let (mut refilled, mut lanes) = (Vec::new(), BTreeSet::new());
+        for hashes in before.differences(&after) {
+            let keys = keys_of(id, hashes);
+            let buckets = self.tables.key_rates.range(keys.clone());
+            refilled.extend(buckets.map(|(key, _)| *key).filter(has_new_rate));
+            if let Some(index) = &self.tables.index.queues[&id].keys {
+                lanes.extend(index.lanes_in(keys));
             }
         }
-        let old = self.tables.index.queues[&id].keys.as_deref();
-        let rate = |index: Option<&KeyIndex>, key| index?.limit_of(key).rate;
-        let buckets = self.tables.key_rates.range(keys_of(id, 0..=u64::MAX));
-        let changed: Vec<_> = buckets
-            .map(|(key, _)| *key)
-            .filter(|key| rate(old, *key) != rate(keys.as_deref(), *key))
-            .collect();
-        self.tables.index.queue_mut(id).keys = keys;
-        for key in changed {
+        if has_lanes {
+            let keys = &mut self.tables.index.queue_mut(id).keys;
+            keys.take_if(|_| !has_key_index(new));
+            if let Some(keys) = keys {
+                keys.set_limits(after);
+            }
+        }
+        for key in refilled {
             self.set_key_rate(key, None);
         }
         lanes.into_iter().for_each(|lane| self.update_ready(lane));

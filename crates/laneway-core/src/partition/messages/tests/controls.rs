@@ -68,7 +68,7 @@ impl Driver {
         due.iter().map(|from| from.offset.0).collect()
     }
 
-    fn patch(&mut self, edit: impl FnOnce(&mut QueuePatch)) {
+    pub(super) fn patch(&mut self, edit: impl FnOnce(&mut QueuePatch)) {
         let mut patch = QueuePatch::default();
         edit(&mut patch);
         self.change(SOURCE, |queue| {

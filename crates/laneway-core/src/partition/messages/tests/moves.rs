@@ -264,6 +264,7 @@ fn a_redrive_continues_in_the_child_of_a_split() {
     let leased = parent.receive(SOURCE, 1);
 
     let mut child = Driver {
+        lane_visits: 0,
         machine: fork(&mut parent.machine, split),
         changes: Vec::new(),
         nonce: parent.nonce,
