@@ -78,6 +78,7 @@ pub(crate) struct Shared {
     pub(crate) responses: ResponseBudget,
     pub(crate) counts: Counts,
     pub(crate) failures: FailureLog,
+    pub(crate) started: tokio::time::Instant,
     hints: LaneHints,
     closing: watch::Receiver<bool>,
 }
@@ -115,6 +116,7 @@ impl Gateway {
                 config,
                 counts: Counts::new(labels),
                 failures: FailureLog::default(),
+                started: tokio::time::Instant::now(),
                 closing,
             }),
             has_local_peer: false,

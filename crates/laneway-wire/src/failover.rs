@@ -7,6 +7,11 @@ pub const AVOID_HEADER: &str = "x-laneway-avoid";
 /// leader.
 pub const FAIL_FAST_HEADER: &str = "x-laneway-fail-fast";
 
+/// In a long poll, with the value 1, since 0.9: a node with peers that has no response after half a second
+/// responds with 200, and sends a space each second. A line with the real status and the real body follow.
+/// The line also has the value of [`AVOID_HEADER`], if there is one, after a space.
+pub const HEARTBEAT_HEADER: &str = "x-laneway-heartbeat";
+
 /// In a receive or pop: 32 random hex digits, which are new for each attempt.
 pub const RECEIVE_ID_HEADER: &str = "x-laneway-receive-id";
 

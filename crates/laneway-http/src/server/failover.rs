@@ -25,16 +25,21 @@ pub(super) fn advise(gateway: &Gateway, response: &mut Response) {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
     }
-    let reason = match gateway.node.avoid() {
+    if let Some(reason) = reason_to_avoid(gateway) {
+        let headers = response.headers_mut();
+        headers.insert(AVOID_HEADER, HeaderValue::from_static(reason));
+    }
+}
+
+pub(super) fn reason_to_avoid(gateway: &Gateway) -> Option<&'static str> {
+    Some(match gateway.node.avoid() {
         Some(Avoid::NoQuorum) => "no-quorum",
         Some(Avoid::LeaderUnreachable) => "leader-unreachable",
         Some(Avoid::DiskFull) => "disk-full",
         Some(Avoid::DiskStalled) => "disk-stalled",
         None if gateway.is_closing() => "shutting-down",
-        None => return,
-    };
-    let headers = response.headers_mut();
-    headers.insert(AVOID_HEADER, HeaderValue::from_static(reason));
+        None => return None,
+    })
 }
 
 /// Whether the client would rather retry than wait at a node that cannot serve it.

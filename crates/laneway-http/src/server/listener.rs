@@ -28,7 +28,7 @@ use tracing::{debug, error, warn};
 use super::metered::{LARGE_HEADS_MAX, Metered};
 use super::overflow::Overflow;
 use super::slot::{CONNECTION_BYTES, Slot};
-use super::{dev, guard, platform, router};
+use super::{dev, guard, heartbeat, platform, router};
 use crate::config::HttpConfig;
 use crate::gateway::{Gateway, OverMemory, OverTls};
 
@@ -206,6 +206,13 @@ impl Connection {
                 request.extensions_mut().insert(OverMemory);
             }
             let (request, gateway) = (request.map(Body::new), gateway.clone());
+            if slot.is_admitted() && heartbeat::is_wanted(&gateway, &request) {
+                // The request stays charged while its heartbeats go out.
+                let slot = Arc::clone(&slot);
+                let handler = dev::respond(gateway.clone(), request).inspect(move |_| slot.end_request());
+                let response = Box::pin(heartbeat::respond(gateway, Box::pin(handler)));
+                return response.map(Ok).right_future();
+            }
             if slot.is_admitted() {
                 dev::respond(gateway, request).left_future()
             } else {
@@ -213,6 +220,7 @@ impl Connection {
             }
             .inspect(|_| slot.end_request())
             .map(Ok::<_, Infallible>)
+            .left_future()
         });
         let mut connection = pin!(
             http1::Builder::new()

@@ -1,7 +1,8 @@
-//! Lost receives, and a node that tells its clients to use another.
+//! Lost receives, heartbeats, and a node that tells its clients to use another.
 
+use futures_util::FutureExt;
 use laneway_node::ClusterChange;
-use laneway_node::internal::test_util::{TestCluster, eventually};
+use laneway_node::internal::test_util::{TestCluster, advance, eventually};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -239,4 +240,95 @@ async fn withdrawn_node_waits_for_a_leader_unless_the_client_prefers_to_retry() 
         assert_eq!(response.expect(503).json()["error"]["code"], "no_leader");
         assert_eq!(began.elapsed().as_secs(), seconds);
     }
+}
+
+const HEARTBEAT: &str = "x-laneway-heartbeat: 1\r\n";
+
+/// The number of heartbeats, the line with the status, and the real body.
+fn unframe(response: Answer) -> (usize, String, String) {
+    let body = response.expect(200).body;
+    let rest = body.trim_start_matches(' ');
+    let (line, content) = rest.split_once('\n').unwrap();
+    (body.len() - rest.len(), line.to_owned(), content.to_owned())
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_poll_has_a_heartbeat_each_second_and_then_its_real_response() {
+    let (broker, _others) = Broker::start_spread::<2>().await;
+    broker.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
+    let poll = |headers| {
+        call(
+            &broker,
+            headers,
+            "POST",
+            "/v1/queues/q/receive",
+            r#"{"waitTime":10}"#,
+        )
+    };
+    let send = async || {
+        let one = json!({"messages": [{"body": "a"}]});
+        broker.post("/v1/queues/q/messages", &one).await.expect(201);
+    };
+
+    let empty = poll(HEARTBEAT).await;
+    assert_eq!(empty.header("x-laneway-cluster"), Some("1"));
+    assert_eq!(empty.header("cache-control"), Some("no-store"));
+    let (beats, line, body) = unframe(empty);
+    assert!((10..=11).contains(&beats), "{beats}");
+    assert_eq!((line.as_str(), body), ("200", poll("").await.body));
+
+    let (response, ()) = tokio::join!(poll(HEARTBEAT), advance(3_000).then(|_| send()));
+    let received: Value = serde_json::from_str(&unframe(response).2).unwrap();
+    assert_eq!(received["messages"][0]["body"], "a");
+
+    send().await;
+    assert!(poll(HEARTBEAT).await.body.starts_with('{'), "a quick response");
+
+    broker.push_numbers("lanes", "a", 0..1).await;
+    broker.pop("lanes", "").await;
+    let target = "/api/v1/pop/queue/lanes?wait=true&timeout=2000";
+    let (_, line, body) = unframe(call(&broker, HEARTBEAT, "GET", target, "").await);
+    assert_eq!((line.as_str(), body.as_str()), ("204", ""));
+
+    let delete = advance(3_000).then(|_| call(&broker, "", "DELETE", "/v1/queues/q", ""));
+    let (_, line, body) = unframe(tokio::join!(poll(HEARTBEAT), delete).0);
+    assert!(line.starts_with('4') && body.contains("error"), "{line} {body}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn poll_whose_client_has_left_during_heartbeats_leases_nothing() {
+    let (broker, _others) = Broker::start_spread::<2>().await;
+    broker.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
+    let mut client = broker.client().await;
+    let body = r#"{"waitTime":20,"visibilityTimeout":3600}"#;
+    client
+        .send_with("POST", "/v1/queues/q/receive", HEARTBEAT, body)
+        .await;
+    advance(2_000).await;
+    drop(client);
+    let one = json!({"messages": [{"body": "a"}]});
+    broker.post("/v1/queues/q/messages", &one).await.expect(201);
+    assert_eq!(receive(&broker, "", 1).await[0]["receiveCount"], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_end_when_the_node_loses_its_quorum() {
+    let mut cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
+    let broker = Broker::serve(cluster.node(0)).await;
+    broker.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
+    let poll = call(
+        &broker,
+        HEARTBEAT,
+        "POST",
+        "/v1/queues/q/receive",
+        r#"{"waitTime":20}"#,
+    );
+    let stop = async {
+        advance(2_000).await;
+        cluster.stop_node(2).await;
+        cluster.stop_node(1).await;
+    };
+    let (beats, line, _) = unframe(tokio::join!(poll, stop).0);
+    assert!((2..=5).contains(&beats), "{beats}");
+    assert!(line.ends_with(" no-quorum"), "{line}");
 }
