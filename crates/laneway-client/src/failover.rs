@@ -3,6 +3,7 @@
 mod any_node;
 mod error;
 mod health;
+pub(crate) mod heartbeats;
 mod one_address;
 
 use std::hash::{BuildHasher, RandomState};

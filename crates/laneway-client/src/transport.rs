@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use laneway_wire::failover::{AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER};
+use laneway_wire::failover::{AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER, HEARTBEAT_HEADER};
 use laneway_wire::limits::{
     CHECK_KIND_HEADER, PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER, WANT_HINTS_HEADER,
     WORKER_HEADER,
@@ -16,10 +16,11 @@ use reqwest::header::{CONNECTION, CONTENT_TYPE};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use crate::connections::Connections;
 use crate::error::{ClientError, Refusal};
-use crate::failover::{Health, Status, Tracker, is_other_site, is_read, key_of};
+use crate::failover::{Health, Status, Tracker, heartbeats, is_other_site, is_read, key_of};
 use crate::partial::MissingPartitions;
 use crate::path::dot_segment;
 
@@ -244,7 +245,7 @@ impl Client {
             return Ok(response);
         }
         Err(ClientError::Refused(
-            Answer::read(response).await.map_err(failed)?.refusal(),
+            Answer::read(response, None).await.map_err(failed)?.refusal(),
         ))
     }
 
@@ -326,10 +327,16 @@ impl Client {
         request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
         extra: Duration,
     ) -> Result<Answer, ClientError> {
+        let heartbeats = Notify::new();
+        let wanted = (self.tracker.is_some() && !extra.is_zero()).then_some(&heartbeats);
         // The box keeps the future of every call small.
-        let exchange = Box::pin(self.exchange(request));
+        let exchange = Box::pin(self.exchange(request, wanted));
         let answer = match &self.tracker {
-            Some(tracker) => tracker.track(extra, &|| key_of(request(self)), exchange).await?,
+            Some(tracker) => {
+                tracker
+                    .track(extra, &|| key_of(request(self)), &heartbeats, exchange)
+                    .await?
+            }
             None => exchange.await?,
         };
         if answer.status.is_success() {
@@ -342,15 +349,16 @@ impl Client {
     async fn exchange(
         &self,
         request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
+        heartbeats: Option<&Notify>,
     ) -> Result<Answer, ClientError> {
-        let mut answer = self.round_trip(request(self)).await?;
+        let mut answer = self.round_trip(request(self), heartbeats).await?;
         if self.tracker.is_none() {
             return Ok(answer);
         }
         let mut is_final = answer.is_optional;
         if !is_final && answer.is_404_page() && self.proxy_replaces_404().await {
             // The first page may have come from a reload that has just ended.
-            answer = self.round_trip(request(self)).await?;
+            answer = self.round_trip(request(self), heartbeats).await?;
             is_final = answer.is_404_page();
         }
         self.observe(&answer, is_final)?;
@@ -359,12 +367,19 @@ impl Client {
 
     /// Whether the address leads to a broker now, and a 404 of that broker does not arrive as it was sent.
     async fn proxy_replaces_404(&self) -> bool {
-        let get = |path: &'static str| self.round_trip(self.request(Method::GET, path, Duration::ZERO));
+        let get = |path: &'static str| self.round_trip(self.request(Method::GET, path, Duration::ZERO), None);
         get("/v1/routing").await.is_ok_and(|it| it.is_from_broker())
             && get("/v1/routing/none").await.is_ok_and(|it| it.is_404_page())
     }
 
-    async fn round_trip(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
+    async fn round_trip(
+        &self,
+        mut request: RequestBuilder,
+        heartbeats: Option<&Notify>,
+    ) -> Result<Answer, ClientError> {
+        if heartbeats.is_some() {
+            request = request.header(HEARTBEAT_HEADER, "1");
+        }
         let response = match &*self.base {
             #[cfg(test)]
             crate::worker::tests::network::URL => crate::worker::tests::network::send(request).await?,
@@ -373,7 +388,9 @@ impl Client {
         if let Some(missing) = &self.missing {
             missing.record(response.headers());
         }
-        Answer::read(response).await.map_err(|error| self.failed(&error))
+        Answer::read(response, heartbeats)
+            .await
+            .map_err(|error| self.failed(&error))
     }
 
     /// Learns where the address leads. Fails if the request has not reached a broker, and a retry may.
@@ -436,22 +453,22 @@ struct Detail {
 
 pub(crate) struct Answer {
     status: StatusCode,
-    pub(crate) node_status: Status,
     is_optional: bool,
     is_cluster: bool,
     asks_to_avoid: bool,
     closes: bool,
     retry_after: Option<u64>,
     body: Vec<u8>,
+    /// The node's address, if it sent heartbeats. Such a body has no length, so a proxy can cut it short.
+    streamed_by: Option<String>,
 }
 
 impl Answer {
-    async fn read(response: Response) -> reqwest::Result<Self> {
+    async fn read(response: Response, heartbeats: Option<&Notify>) -> reqwest::Result<Self> {
         let path = response.url().path();
-        Ok(Self {
+        let mut answer = Self {
             is_optional: OPTIONAL_ROUTES.iter().any(|route| path.ends_with(route)),
             status: response.status(),
-            node_status: Status::of(&response),
             is_cluster: response.headers().contains_key(CLUSTER_HEADER),
             asks_to_avoid: response.headers().contains_key(AVOID_HEADER),
             closes: response
@@ -459,8 +476,27 @@ impl Answer {
                 .get(CONNECTION)
                 .is_some_and(|value| value == "close"),
             retry_after: retry_after(&response),
-            body: response.bytes().await?.to_vec(),
-        })
+            body: Vec::new(),
+            streamed_by: None,
+        };
+        let Some(heartbeats) = heartbeats else {
+            answer.body = response.bytes().await?.to_vec();
+            return Ok(answer);
+        };
+        let origin = response.url().origin();
+        answer.body = heartbeats::read_body(response, heartbeats).await?;
+        answer.streamed_by = answer
+            .body
+            .starts_with(b" ")
+            .then(|| origin.ascii_serialization());
+        if let Some(line) = heartbeats::take_status(&mut answer.body) {
+            (answer.status, answer.asks_to_avoid) = line;
+        }
+        Ok(answer)
+    }
+
+    pub(crate) fn node_status(&self) -> Status {
+        Status::new(self.status, self.asks_to_avoid)
     }
 
     /// Every release gives its errors a code.
@@ -507,9 +543,15 @@ impl Answer {
 }
 
 fn decode<T: DeserializeOwned>(answer: Answer) -> Result<T, ClientError> {
-    let unreadable = |error: serde_json::Error| ClientError::BadAnswer {
-        status: answer.status.as_u16(),
-        reason: format!("{error}: {}", answer.shown()),
+    let unreadable = |error: serde_json::Error| match answer.streamed_by.clone() {
+        Some(url) if error.is_eof() => ClientError::NoAnswer {
+            url,
+            reason: "the response was cut short".to_owned(),
+        },
+        _ => ClientError::BadAnswer {
+            status: answer.status.as_u16(),
+            reason: format!("{error}: {}", answer.shown()),
+        },
     };
     // A 204 decodes as `()`.
     let body: &[u8] = if answer.status == StatusCode::NO_CONTENT {
@@ -531,4 +573,26 @@ pub(crate) fn innermost(error: &reqwest::Error) -> String {
         innermost = source;
     }
     innermost.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn poll(body: &'static str) -> Answer {
+        let response = http::Response::new(body).into();
+        Answer::read(response, Some(&Notify::new())).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn poll_with_heartbeats_has_its_real_status_and_fails_if_cut_short() {
+        let refused = poll("  503 no-quorum\n{\"error\":\"\",\"code\":\"no_leader\"}").await;
+        assert_eq!(refused.node_status(), Status::Degraded);
+        assert_eq!(refused.refusal().code, "no_leader");
+        assert_eq!(decode::<Vec<u8>>(poll("  200\n[1]").await).unwrap(), [1]);
+        for body in ["  ", "  200\n[1"] {
+            let result = decode::<Vec<u8>>(poll(body).await);
+            assert!(matches!(result, Err(ClientError::NoAnswer { .. })), "{body:?}");
+        }
+    }
 }

@@ -3,6 +3,7 @@ import http.client
 import json
 import os
 import socket
+import sys
 import threading
 import time
 import uuid
@@ -64,7 +65,7 @@ def client(url):
 
 @pytest.fixture
 def short_polls(monkeypatch):
-    """A worker that stops waits for its long poll."""
+    """A worker that stops gives a new long poll a moment to respond."""
     monkeypatch.setattr("laneway._worker._POLL_SECONDS", 0)
 
 
@@ -111,6 +112,11 @@ class Proxy(ThreadingHTTPServer):
     def __exit__(self, *error):
         self.shutdown()
         self.server_close()
+
+    def handle_error(self, request, address):
+        # A worker that stops does not wait for the response to its poll.
+        if not isinstance(sys.exc_info()[1], ConnectionError):
+            super().handle_error(request, address)
 
     def fail_once(self, part, respond=lambda request: request.forward() and None):
         """By default, the broker applies the first request with `part` in it, and the response is lost."""

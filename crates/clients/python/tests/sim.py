@@ -274,6 +274,9 @@ class Simulation:
     def on_end(self, delivery):
         record, process, now = delivery.record, delivery.process, self.loop.now
         is_cut_off = now < self.cut_until + LEASE or (process and process.was_refused)
+        # The worker renews no lease that it gave up in an outage, so a handler that blocks can outlast it.
+        if delivery.job and delivery.job.cancelled:
+            is_cut_off = is_cut_off or delivery.leased < self.down_until < self.blocked_at
         if delivery.end == "expired" and process and record.act != "block in a task":
             is_left = self.is_embedded and process.is_stopping
             self.check(1, process.has_crashed or is_cut_off or is_left, delivery)

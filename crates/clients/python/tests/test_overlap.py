@@ -19,30 +19,30 @@ def size_of(receive):
 
 @each_kind
 def test_spare_handlers_wait_neither_for_an_open_receive_nor_for_acks(client, proxy, kind, name):
-    direct, handled, thawed = Queue(client, kind, name), [], threading.Event()
+    direct, handled, small, thawed = Queue(client, kind, name), [], [], threading.Event()
 
     def respond(request):
-        # Receives arrive in any order, and under a backlog one of them asks for all spare handlers.
-        small = [each for each in list(filter(is_receive, proxy.requests))[1:] if size_of(each) <= 8]
+        # So many messages call for several polls. Under a backlog, one of them asks for all spare handlers.
+        if len(handled) < 8:
+            return request.forward()
+        if is_receive(request) and size_of(request) <= 8:
+            small.append(request)
         if (small and request is small[0]) or "/ack" in request.path:
             thawed.wait(2 * WAIT)
         return request.forward()
 
     proxy.respond = respond
-    # An idle worker has only one poll, so the first must not end empty.
-    direct.fill([0], lane="0")
     with (
         laneway.Client(proxy.url, timeout=2 * WAIT) as proxied,
         Queue(proxied, kind, name).working(handled.append, concurrency=16),
     ):
         try:
-            wait_until(lambda: handled)
-            for n in range(1, 4):
+            for n in range(11):
                 direct.fill([n], lane=str(n))
                 wait_until(lambda n=n: len(handled) > n)
         finally:
             thawed.set()
-    assert [message.data for message in handled] == [0, 1, 2, 3]
+    assert [message.data for message in handled] == list(range(11))
 
 
 def test_polls_spread_over_the_nodes_and_ask_only_for_spare_handlers(url, client, name):
@@ -51,7 +51,8 @@ def test_polls_spread_over_the_nodes_and_ask_only_for_spare_handlers(url, client
         queue = Queue(proxied, "standard", name)
         with queue.working(lambda message: (handled.append(message), done.wait(WAIT)), concurrency=8):
             try:
-                for n in range(2):
+                # So many responses with messages call for three polls.
+                for n in range(6):
                     direct.fill([n])
                     wait_until(lambda n=n: len(handled) > n)
                 wait_until(lambda: all(any(map(is_receive, node.requests)) for node in (first, second)))

@@ -17,10 +17,14 @@ export interface Response {
 }
 
 const decoder = new TextDecoder();
+/** After the heartbeats of a long poll comes its real status, and perhaps a reason to avoid the node. */
+const STATUS_LINE = /^ +(\d{3})( [\w-]+)?\n/;
 
 export class Exchange {
   readonly response: Promise<Response>;
   isAbandoned = false;
+  /** When the last bytes of its body arrived. In a long poll, those are heartbeats. */
+  heardAt = -Infinity;
   #reject!: (reason: Error) => void;
   #aborted: Error | undefined;
   #abort: ((reason: Error) => void) | undefined;
@@ -47,12 +51,17 @@ export class Exchange {
           cluster = header(headers, 'x-laneway-cluster');
           return true;
         },
-        onData(chunk) {
+        onData: (chunk) => {
+          this.heardAt = performance.now();
           chunks.push(chunk);
           return true;
         },
-        onComplete: () =>
-          resolve({ status, isText, asksToAvoid, closes, cluster, text: decoder.decode(Buffer.concat(chunks)) }),
+        onComplete() {
+          let text = decoder.decode(Buffer.concat(chunks));
+          const line = STATUS_LINE.exec(text);
+          if (line) [status, asksToAvoid, text] = [Number(line[1]), line[2] !== undefined, text.slice(line[0].length)];
+          resolve({ status, isText, asksToAvoid, closes, cluster, text });
+        },
         onError: reject,
       });
     });

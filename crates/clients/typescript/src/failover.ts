@@ -6,7 +6,7 @@ import { clearRealInterval, realInterval } from './clock.js';
 import type { Endpoint, Health, Probe } from './endpoint.js';
 import type { Exchange } from './exchange.js';
 import type { Attempt } from './lateness.js';
-import { LONG_POLL_LATE_MS, OneAddress } from './one-address.js';
+import { LONG_POLL_LATE_MS, OneAddress, hasHeartbeat } from './one-address.js';
 
 const TICK_MS = 50;
 /** A response or a probe is late after this time. */
@@ -62,8 +62,11 @@ class Node {
     // The responses of a node that is down are no reason to leave requests there.
     const quietSince = this.isUp ? Math.max(this.checkedAt, this.respondedAt) : this.checkedAt;
     if (now - quietSince < LATE_MS) return false;
-    for (const { startedAt, waitMs } of this.requests) {
-      if (now - Math.max(quietSince, startedAt) >= (waitMs > 0 ? LONG_POLL_LATE_MS : LATE_MS)) return true;
+    for (const request of this.requests) {
+      // A node that is down gets its probe, so that the polls leave it.
+      if (this.isUp && hasHeartbeat(request, now)) continue;
+      if (now - Math.max(quietSince, request.startedAt) >= (request.waitMs > 0 ? LONG_POLL_LATE_MS : LATE_MS))
+        return true;
     }
     return false;
   }

@@ -16,8 +16,14 @@ import { LATE_MS, Lateness } from './lateness.js';
 const PROBE_INTERVAL_MS = 250;
 /** When a long poll or a first request is late. Also the interval of the probes for long polls. */
 export const LONG_POLL_LATE_MS = 1_000;
+/** Heartbeats come each second, so a long poll is late only this long after one. */
+const HEARTBEAT_LATE_MS = 1_500;
 /** How long a report, a late request, and a sign that the address leads to a hung node are remembered. */
 const MEMORY_MS = 30_000;
+
+export function hasHeartbeat({ exchange, waitMs }: InFlight, now: number): boolean {
+  return waitMs > 0 && now - exchange.heardAt < HEARTBEAT_LATE_MS;
+}
 
 export class OneAddress {
   readonly #endpoint: Endpoint;
@@ -67,7 +73,7 @@ export class OneAddress {
   #late(now: number): InFlight[] {
     return [...this.#requests].filter((request) => {
       const { exchange, canMove, startedAt, waitMs } = request;
-      if (!canMove && exchange.isSent) return false;
+      if ((!canMove && exchange.isSent) || hasHeartbeat(request, now)) return false;
       if (waitMs > 0 || !this.#endpoint.isCluster) return now - startedAt >= LONG_POLL_LATE_MS;
       return startedAt - this.#slowAt < MEMORY_MS ? this.#lateness.isLate(request, now) : now - startedAt >= LATE_MS;
     });

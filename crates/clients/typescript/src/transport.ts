@@ -343,6 +343,7 @@ export class Transport {
     // A spread would make a new shape for each request.
     const headers = Object.assign({}, this.#headers, request.headers);
     if (testMode.redirect) delete headers.authorization;
+    if (request.waitMs && !request.isBackground) headers['x-laneway-heartbeat'] = '1';
     const options = {
       method,
       path: basePath + pathOf(template, request.parameter) + (request.query ? queryString(request.query) : ''),

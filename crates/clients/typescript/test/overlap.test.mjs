@@ -6,6 +6,7 @@ import { connect, counts, createQueue, groupFor, isSend, range, startProxy, unti
 
 const timeoutMs = 120_000;
 const isReceive = ({ path }) => /\/receive|\/pop\//.test(path);
+const sizeOf = ({ path, body }) => Number(/(?:batch=|"maxMessages":)(\d+)/.exec(path + body)?.[1] ?? 1);
 
 /** Runs `body` with a promise that resolves after it. */
 async function holding(body) {
@@ -16,17 +17,23 @@ async function holding(body) {
 for (const kind of ['lane', 'fifo', 'standard']) {
   test(`${kind}: spare handlers wait neither for an open receive nor for acks`, (t) =>
     holding(async (held) => {
-      const isHeld = (request) => request === proxy.requests.filter(isReceive)[2] || request.path.includes('/ack');
+      const seen = [];
+      let open;
+      const isHeld = (request) => {
+        // So many messages call for several polls. Under a backlog, one of them asks for all spare handlers.
+        if (seen.length < 8) return false;
+        if (isReceive(request) && sizeOf(request) <= 8) open ??= request;
+        return request === open || request.path.includes('/ack');
+      };
       const proxy = await startProxy({ after() {} }, (request) => (isHeld(request) ? held : undefined));
       const { queue, send } = await createQueue(connect(t, { urls: proxy.url, timeoutMs }), kind);
       t.after(proxy.close);
-      const seen = [];
-      for (const n of range(4)) {
+      for (const n of range(11)) {
         await send(n, `${n}`);
         if (n === 0) void queue.worker(({ data }) => seen.push(data), { ...groupFor(queue), concurrency: 16 }).run();
         await until(() => seen.length > n);
       }
-      assert.deepEqual(seen, range(4));
+      assert.deepEqual(seen, range(11));
     }));
 }
 
@@ -37,7 +44,8 @@ test('polls spread over the nodes and ask only for spare handlers', (t) =>
     for (const node of nodes) t.after(node.close);
     let started = 0;
     void queue.worker(() => (started++, held), { concurrency: 8 }).run();
-    for (const n of range(2)) await Promise.all([send(n), until(() => started > n)]);
+    // So many responses with messages call for three polls.
+    for (const n of range(6)) await Promise.all([send(n), until(() => started > n)]);
     await until(() => nodes.every(({ requests }) => requests.some(isReceive)));
     await Promise.all(range(20).map((n) => send(n)));
     await until(() => started === 8);

@@ -2,17 +2,19 @@
 
 mod monitor;
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::WeakShared;
 use laneway_wire::failover::AVOID_HEADER;
-use reqwest::Response;
+use reqwest::{Response, StatusCode};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::heartbeats::HEARTBEAT_LATE;
 use super::one_address::{MOVED, OneAddress, RequestKey};
 use crate::transport::Answer;
 use crate::{Client, ClientError};
@@ -20,7 +22,7 @@ use crate::{Client, ClientError};
 /// A node is probed after it has owed a response for this long, and has sent none.
 const SILENCE_MAX: Duration = Duration::from_millis(250);
 
-/// The same, if only long polls wait there.
+/// The same, if only long polls wait there, and have no heartbeats.
 const LONG_POLL_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The intervals at which a node that is down is probed.
@@ -38,7 +40,11 @@ pub(crate) enum Status {
 
 impl Status {
     pub(crate) fn of(response: &Response) -> Self {
-        if blames_node(response.status().as_u16()) || response.headers().contains_key(AVOID_HEADER) {
+        Self::new(response.status(), response.headers().contains_key(AVOID_HEADER))
+    }
+
+    pub(crate) fn new(status: StatusCode, asks_to_avoid: bool) -> Self {
+        if blames_node(status.as_u16()) || asks_to_avoid {
             Self::Degraded
         } else {
             Self::Up
@@ -241,6 +247,7 @@ impl Tracker {
         &self,
         wait: Duration,
         key: RequestKey<'_>,
+        heartbeats: &Notify,
         exchange: impl Future<Output = Result<Answer, ClientError>>,
     ) -> Result<Answer, ClientError> {
         if let [only] = &self.health.clients[..] {
@@ -253,7 +260,7 @@ impl Tracker {
                     }
                     result
                 }
-                () = Box::pin(self.health.one_address.until_stuck(only, wait, key)), if self.may_abort => {
+                () = Box::pin(self.health.one_address.until_stuck(only, wait, key, heartbeats)), if self.may_abort => {
                     Err(ClientError::NoAnswer {
                         url: only.base().to_owned(),
                         reason: MOVED.to_owned(),
@@ -266,6 +273,7 @@ impl Tracker {
         let result = tokio::select! {
             biased;
             result = exchange => result,
+            never = self.follow(heartbeats) => match never {},
             () = aborted, if self.may_abort => {
                 return Err(ClientError::NoAnswer {
                     url: self.health.clients[self.node].base().to_owned(),
@@ -280,14 +288,23 @@ impl Tracker {
             state.nodes[self.node].responded_at = Some(now);
             state.nodes[self.node].restart_timer(now);
         }
-        let status = result
-            .as_ref()
-            .map_or(Status::Unreachable, |answer| answer.node_status);
+        let status = result.as_ref().map_or(Status::Unreachable, Answer::node_status);
         // While another node is up, only a probe brings this one back.
         if status != Status::Up || !state.is_any_up() {
             state.mark(self.node, status);
         }
         result
+    }
+
+    /// Heartbeats put off the probe, unless another request is waiting or the polls should leave the node.
+    async fn follow(&self, heartbeats: &Notify) -> Infallible {
+        loop {
+            heartbeats.notified().await;
+            let node = &mut self.health.state().nodes[self.node];
+            if node.requests == 0 && node.status == Status::Up {
+                node.suspect_at = Some(Instant::now() + HEARTBEAT_LATE);
+            }
+        }
     }
 }
 
@@ -315,5 +332,39 @@ impl<'a> InFlight<'a> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         *self.tracker.health.state().nodes[self.tracker.node].in_flight(self.is_long_poll) -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn long_poll_is_probed_only_when_its_heartbeats_stop() {
+        for addresses in [1, 2] {
+            let clients = vec![Client::new("127.0.0.1:0").unwrap(); addresses];
+            let tracker = Tracker {
+                health: Health::new(clients, 0),
+                node: 0,
+                may_abort: true,
+            };
+            let health = &tracker.health;
+            let has_probed = || health.state().nodes[0].probe.is_some() || health.one_address.has_probed();
+            let heartbeats = Notify::new();
+            let poll = async {
+                sleep(Duration::from_millis(500)).await;
+                for _ in 0..8 {
+                    heartbeats.notify_one();
+                    sleep(Duration::from_secs(1)).await;
+                }
+                assert!(!has_probed(), "{addresses} address(es)");
+                std::future::pending().await
+            };
+            let tracked = Box::pin(tracker.track(Duration::from_secs(10), &|| 0, &heartbeats, poll));
+            drop(timeout(Duration::from_millis(9_400), tracked).await);
+            assert!(has_probed(), "{addresses} address(es)");
+        }
     }
 }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::lateness::{LATE, Lateness, REPEAT_LATE};
+use super::heartbeats::HEARTBEAT_LATE;
 use crate::Client;
 
 /// A probe may reach the silent node too, so the next one does not wait for it.
@@ -56,16 +57,45 @@ struct State {
 impl OneAddress {
     /// Returns when the request that starts now should be repeated on another connection. A long poll has a
     /// `wait`.
-    pub(super) async fn until_stuck(self: &Arc<Self>, client: &Client, wait: Duration, key: RequestKey<'_>) {
-        let is_long_poll = !wait.is_zero();
+    pub(super) async fn until_stuck(
+        self: &Arc<Self>,
+        client: &Client,
+        wait: Duration,
+        key: RequestKey<'_>,
+        heartbeats: &Notify,
+    ) {
         let started = Instant::now();
-        if is_long_poll || client.connections.is_cluster().is_none() {
-            sleep(LONG_POLL_LATE).await;
-        }
-        if !is_long_poll {
+        if wait.is_zero() {
+            if client.connections.is_cluster().is_none() {
+                sleep(LONG_POLL_LATE).await;
+            }
             // Earlier probes would use up a balancer's turns, and lead the repeat to the same node.
             self.until_late(started, key).await;
+            return self.until_moved(client, started, wait, key).await;
         }
+        let mut silence = LONG_POLL_LATE;
+        loop {
+            let stuck = async move {
+                sleep(silence).await;
+                self.until_moved(client, started, wait, key).await;
+            };
+            tokio::select! {
+                biased;
+                () = heartbeats.notified() => silence = HEARTBEAT_LATE,
+                () = stuck => return,
+            }
+        }
+    }
+
+    /// Probes for a late request, and returns when a node is reported silent.
+    async fn until_moved(
+        self: &Arc<Self>,
+        client: &Client,
+        started: Instant,
+        wait: Duration,
+        key: RequestKey<'_>,
+    ) {
+        let is_long_poll = !wait.is_zero();
         while client.connections.is_cluster() != Some(false) {
             let reported = self.silence_reported.notified();
             self.probe_if_due(client, is_long_poll);
@@ -181,6 +211,11 @@ impl OneAddress {
             state.reported_at = Some(Instant::now());
             self.silence_reported.notify_waiters();
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_probed(&self) -> bool {
+        self.state().probed_at.is_some()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

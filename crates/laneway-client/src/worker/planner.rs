@@ -13,8 +13,9 @@ use tokio::time::Instant;
 
 use super::prefetch::{Prefetch, Usage};
 
-/// A hang that no probe reveals is noticed after this time plus the request timeout.
-pub(super) const LONG_POLL: Duration = Duration::from_secs(5);
+/// Envoy ends a request after 15 s by default. A hang that no probe reveals is noticed after this time plus
+/// the request timeout.
+pub(super) const LONG_POLL: Duration = Duration::from_secs(10);
 
 /// First attempts with acks in flight. Acks that arrive meanwhile form the next request.
 const SETTLES_MAX: usize = 4;
@@ -31,6 +32,10 @@ const POLLS_MAX: usize = 2 * NODES_MAX;
 
 /// A worker keeps one poll after this long without a message, and for this long after a failure.
 const RECENT: Duration = Duration::from_secs(10);
+
+/// Without a backlog, each poll needs so many recent responses with messages. So polls cost less than the
+/// work.
+const DELIVERIES_PER_POLL: usize = 2;
 
 /// A response of this size suggests a backlog, as a full one does.
 const LARGE_RESPONSE: usize = 8;
@@ -102,7 +107,8 @@ pub(super) struct Planner {
     /// How many jobs that may be prefetched have come in a row under a backlog.
     streak: usize,
     has_just_failed: bool,
-    delivered_at: Option<Instant>,
+    /// Newest first.
+    delivered_at: [Option<Instant>; DELIVERIES_PER_POLL * POLLS_MAX],
     failed_at: Option<Instant>,
 }
 
@@ -113,7 +119,7 @@ impl Planner {
             score: BACKLOG_SCORE,
             streak: 0,
             has_just_failed: false,
-            delivered_at: None,
+            delivered_at: Default::default(),
             failed_at: None,
         }
     }
@@ -121,19 +127,20 @@ impl Planner {
     /// The worker starts the request, and asks again until there is none.
     pub(super) fn next(&self, load: &Load, now: Instant) -> Option<Request> {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now < at + RECENT);
-        let spreads = self.may_spread() && is_recent(self.delivered_at) && !is_recent(self.failed_at);
+        let recent = self.delivered_at.iter().filter(|at| is_recent(**at)).count();
+        let spreads = self.may_spread() && recent > 0 && !is_recent(self.failed_at);
         let limit = if spreads && !self.has_backlog() {
             SPREAD_SETTLES_MAX
         } else {
             SETTLES_MAX
         };
         let may_settle = load.open.iter().filter(|open| open.has_acks()).count() < limit;
-        self.next_receive(load, spreads)
+        self.next_receive(load, spreads, recent)
             .filter(|receive| receive.size() > Some(0) && (may_settle || !receive.has_acks()))
             .or_else(|| (load.has_acks && may_settle).then_some(Request::Settle))
     }
 
-    fn next_receive(&self, load: &Load, spreads: bool) -> Option<Request> {
+    fn next_receive(&self, load: &Load, spreads: bool, recent: usize) -> Option<Request> {
         let nodes = || load.open.iter().filter_map(Request::node);
         let polls = nodes().count();
         let receives_max = match (spreads, self.has_just_failed) {
@@ -158,7 +165,12 @@ impl Planner {
             });
         }
         let spare = self.prefetch.concurrency.saturating_sub(load.runs);
-        let polls_max = if spreads { spare.clamp(1, POLLS_MAX) } else { 1 };
+        let wanted = if self.has_backlog() {
+            POLLS_MAX
+        } else {
+            recent / DELIVERIES_PER_POLL
+        };
+        let polls_max = if spreads { spare.min(wanted).max(1) } else { 1 };
         let missing = polls_max.checked_sub(polls).filter(|missing| *missing > 0)?;
         let size = self
             .prefetch
@@ -199,7 +211,8 @@ impl Planner {
             0
         };
         if received > 0 {
-            self.delivered_at = Some(now);
+            self.delivered_at.rotate_right(1);
+            self.delivered_at[0] = Some(now);
         }
     }
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import functools
 import logging
 import os
 import sys
@@ -24,7 +25,14 @@ from ._memory import enable_trimming, trim_when_idle
 from ._processes import ProcessOptions, ProcessRunner
 from ._signals import stop_on_signals
 from ._transport import Settings
-from ._worker import CANCEL_SECONDS_DEFAULT, LEASE_SECONDS_MAX, AsyncWorker, WorkerOptions, are_empty
+from ._worker import (
+    CANCEL_SECONDS_DEFAULT,
+    LEASE_SECONDS_MAX,
+    SHORT_POLL_SECONDS,
+    AsyncWorker,
+    WorkerOptions,
+    are_empty,
+)
 from ._worker.batcher import NO_JOBS, Batched
 
 _log = logging.getLogger("laneway")
@@ -37,6 +45,7 @@ _SECONDS_MAX = 366 * 24 * 3600
 _EMPTY_POLL_SECONDS = 0.1
 
 Queues = Mapping[str, Mapping[str, Declared[...]]]
+ClientFor = Callable[[Settings], AsyncClient]
 
 
 def _number(kind: type[float], least: float, most: float) -> Callable[[str], float]:
@@ -163,19 +172,14 @@ def _options(args: argparse.Namespace) -> WorkerOptions:
     }
 
 
-def _client(settings: Settings, cleanup: contextlib.AsyncExitStack) -> AsyncClient:
-    client = AsyncClient._of(settings)
-    cleanup.push_async_callback(client.close)
-    return client
-
-
 def _job_worker(
     queue: str,
     jobs: Mapping[str, Declared[...]],
     args: argparse.Namespace,
+    client_for: ClientFor,
     cleanup: contextlib.AsyncExitStack,
 ) -> AsyncWorker:
-    client, options = _client(next(iter(jobs.values()))._settings, cleanup), _options(args)
+    client, options = client_for(next(iter(jobs.values()))._settings), _options(args)
     runner: JobRunner
     try:
         if args.processes:
@@ -206,10 +210,13 @@ def _job_worker(
 
 
 def _handler_worker(
-    handler: DeclaredHandler, args: argparse.Namespace, cleanup: contextlib.AsyncExitStack
+    handler: DeclaredHandler,
+    args: argparse.Namespace,
+    client_for: ClientFor,
+    cleanup: contextlib.AsyncExitStack,
 ) -> AsyncWorker:
     try:
-        worker, close = handler.worker(_client(handler.client._settings, cleanup), _options(args))
+        worker, close = handler.worker(client_for(handler.client._settings), _options(args))
     except (TypeError, ValueError) as error:
         raise UsageError(f"the handler of {handler.queue!r}: {error}") from None
     cleanup.callback(close)
@@ -241,6 +248,13 @@ async def _work(
         _log.info("the queues are empty")
         stop()
 
+    @functools.cache
+    def client_for(settings: Settings) -> AsyncClient:
+        """The queues of one client share its connections, and what it learns of the nodes."""
+        client = AsyncClient._of(settings)
+        cleanup.push_async_callback(client.close)
+        return client
+
     async def run(worker: AsyncWorker) -> None:
         nonlocal status
         try:
@@ -256,8 +270,8 @@ async def _work(
         for client in clients | {handler.client for handler in handlers}:
             if isinstance(client, AsyncClient):
                 cleanup.push_async_callback(client.close)
-        workers = [_job_worker(queue, jobs, args, cleanup) for queue, jobs in queues.items()]
-        workers += [_handler_worker(handler, args, cleanup) for handler in handlers]
+        workers = [_job_worker(queue, jobs, args, client_for, cleanup) for queue, jobs in queues.items()]
+        workers += [_handler_worker(handler, args, client_for, cleanup) for handler in handlers]
         if exits:
             _exit.release_together(workers, exit.run_handlers)
             trimming = trim_when_idle(lambda: max(each._settled_at for each in workers))
@@ -265,6 +279,8 @@ async def _work(
         if args.health_port:
             cleanup.callback(asyncio.create_task(health.watch(workers)).cancel)
         if args.until_empty:
+            for worker in workers:
+                worker._poll_seconds = min(worker._poll_seconds, SHORT_POLL_SECONDS)
             cleanup.callback(asyncio.create_task(stop_when_empty()).cancel)
         with stop_on_signals(lambda: loop.call_soon_threadsafe(on_signal)):
             await asyncio.gather(*map(run, workers))

@@ -22,6 +22,8 @@ AVOID_HEADER = "x-laneway-avoid"
 CLUSTER_HEADER = "x-laneway-cluster"
 # A balancer may have dropped a connection that was idle for longer, without telling either end.
 IDLE_SECONDS_MAX = 15.0
+# Shorter than a worker's poll, which would otherwise take turns on two connections and keep both for ever.
+_POOLED_SECONDS_MAX = 8.0
 # The attribute that marks the cancellation of a request of which nothing was sent.
 WHILE_CONNECTING = "laneway_while_connecting"
 
@@ -199,7 +201,7 @@ class Pools:
             connector=_Connector(
                 limit=0,
                 ssl=self._trust.context or True,
-                keepalive_timeout=IDLE_SECONDS_MAX,
+                keepalive_timeout=_POOLED_SECONDS_MAX,
                 resolver=_Resolver() if aiohttp.DefaultResolver is aiohttp.ThreadedResolver else None,
             ),
             headers=self._headers,

@@ -24,6 +24,8 @@ _log = logging.getLogger("laneway")
 
 # After this much silence, a request or a probe is late.
 LATE_SECONDS = 0.25
+# Heartbeats come each second, so a long poll is late only this long after one.
+_HEARTBEAT_LATE_SECONDS = 1.5
 # The time between probes of a node that is down.
 _RECHECK_SECONDS_MIN = 1.0
 _RECHECK_SECONDS_MAX = 5.0
@@ -56,6 +58,7 @@ class Attempt:
     # Its path and body, by which a repeat is recognized.
     request: tuple[str, bytes | None] | None = field(default=None, repr=False)
     started: float = field(default_factory=monotonic)
+    heartbeat_at: float = -math.inf
     is_aborted: bool = False
 
     @property
@@ -65,6 +68,13 @@ class Attempt:
     @property
     def late_seconds(self) -> float:
         return POLL_LATE_SECONDS if self.is_poll else LATE_SECONDS
+
+    @property
+    def late_at(self) -> float:
+        return max(self.started + self.late_seconds, self.heartbeat_at + _HEARTBEAT_LATE_SECONDS)
+
+    def on_heartbeat(self) -> None:
+        self.heartbeat_at = monotonic()
 
     def move(self) -> None:
         """Stops watching it, and aborts it if it is safe to repeat."""
@@ -229,7 +239,7 @@ class Nodes:
             node.leave_at = math.inf
             return math.inf
         interval = min(each.late_seconds for each in waiting)
-        late_at = min(max(each.started, node.responded_at) + each.late_seconds for each in waiting)
+        late_at = min(max(each.late_at, node.responded_at + each.late_seconds) for each in waiting)
         if now >= node.suspect_at:
             since = max(node.suspect_at, min(each.started for each in waiting))
             self._compare_with_others(node, since, interval, now)

@@ -104,7 +104,7 @@ class OneAddress:
             self._reported_at = now
         self._report_ends_at = now + _MEMORY_SECONDS
         polls = [each for each in self._movable() if each.is_poll and now >= self._late_at(each)]
-        if any(now >= self._late_at(each) + each.wait for each in polls):
+        if any(now >= each.started + each.wait + POLL_LATE_SECONDS for each in polls):
             self._hung_at = now
         # A node that is gone for good must not restart long polls for ever.
         if report == "silent-node" or now - self._hung_at < _MEMORY_SECONDS:
@@ -149,7 +149,9 @@ class OneAddress:
 
     def _late_at(self, attempt: Attempt) -> float:
         """Earlier probes would use up a balancer's turns, and lead the repeat to the same node."""
-        if attempt.is_poll or self._node.endpoint.is_cluster is None:
+        if attempt.is_poll:
+            return attempt.late_at
+        if self._node.endpoint.is_cluster is None:
             return attempt.started + POLL_LATE_SECONDS
         is_recent = attempt.started - self._slow_at < _MEMORY_SECONDS
         return attempt.started + (self._lateness.seconds(attempt) if is_recent else _LATE_SECONDS)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from time import monotonic
+from typing import Any
 
 from ._errors import LanewayError, may_have_applied
 from ._transport import new_id
@@ -19,20 +22,36 @@ class Receives:
 
     def __init__(self) -> None:
         self._lost: list[str] = []
+        # The task of each open long poll, and its start.
+        self._polls: dict[asyncio.Task[Any], float] = {}
+
+    @property
+    def has_lost(self) -> bool:
+        return bool(self._lost)
+
+    def abort_polls(self, started_before: float) -> None:
+        """Cancels their tasks. They count as lost, because a response may be under way."""
+        for task in [task for task, started in self._polls.items() if started <= started_before]:
+            task.cancel()
 
     @contextmanager
-    def attempt(self) -> Iterator[dict[str, str]]:
+    def attempt(self, is_poll: bool = False) -> Iterator[dict[str, str]]:
         """Yields the headers for one request. The block must not hand on any message."""
         receive_id, reported = new_id(), self._lost[:_LOST_MAX]
         headers = {"x-laneway-receive-id": receive_id}
         if reported:
             headers["x-laneway-lost-receives"] = ",".join(reported)
+        if task := asyncio.current_task() if is_poll else None:
+            self._polls[task] = monotonic()
         try:
             yield headers
         except BaseException as error:
             if self._is_lost(error):
                 self._lost = [*self._lost, receive_id][-_KEPT_MAX:]
             raise
+        finally:
+            if task:
+                del self._polls[task]
         self._lost = [each for each in self._lost if each not in reported]
 
     def _is_lost(self, error: BaseException) -> bool:

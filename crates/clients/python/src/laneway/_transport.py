@@ -22,7 +22,7 @@ from urllib.parse import quote, unquote
 import aiohttp
 from yarl import URL
 
-from . import _durations, _errors, _json, _tracing
+from . import _durations, _errors, _heartbeats, _json, _tracing
 from ._connections import AVOID_HEADER, CLUSTER_HEADER, WHILE_CONNECTING, Pool, Pools, Trust
 from ._errors import LanewayError, NotFoundError, UnavailableError
 from ._nodes import Attempt, Health, Node, Nodes, health_of
@@ -325,7 +325,9 @@ class Transport:
         health: Health | None = None
         self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
-            send = partial(_round_trip, pool, node)
+            if wait:
+                headers = {**(headers or {}), **_heartbeats.WANT_HEARTBEATS}
+            send = partial(_round_trip, pool, node, on_heartbeat=attempt.on_heartbeat if wait else None)
             response = await send(method, path, body, headers)
             is_final = is_optional
             if not is_final and is_404_page(response) and await _proxy_replaces_404(send):
@@ -563,6 +565,7 @@ async def _round_trip(
     path: str,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
+    on_heartbeat: Callable[[], None] | None = None,
 ) -> Response:
     with _tracing.suppressed() if _UNTRACED_PATH.match(path) else nullcontext():
         async with pool.session.request(
@@ -572,6 +575,8 @@ async def _round_trip(
             headers=headers,
             allow_redirects=False,
         ) as response:
+            if on_heartbeat:
+                return Response(*await _heartbeats.read(response, on_heartbeat))
             return Response(response.status, response.headers, await response.read())
 
 

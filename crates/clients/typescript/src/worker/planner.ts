@@ -14,6 +14,8 @@ const POLLS_MAX = 2 * NODES_MAX;
 const SPREAD_RECEIVES_MAX = 12;
 /** A worker keeps one poll after this long without a message, and for this long after a failure. */
 const RECENT_MS = 10_000;
+/** Without a backlog, each poll needs so many recent responses with messages. So polls cost less than the work. */
+const DELIVERIES_PER_POLL = 2;
 /** A response of this size suggests a backlog, as a full one does. */
 const LARGE_RESPONSE = 8;
 /** So many such responses show a backlog. Any other response cancels two. */
@@ -44,7 +46,8 @@ export class Planner {
   #lastReceive: 'full' | 'short' | 'empty' | 'failed' = 'short';
   /** How many jobs that may be prefetched have come in a row under a backlog. */
   #streak = 0;
-  #deliveredAt = -Infinity;
+  /** Newest first. */
+  readonly #deliveredAt = Array<number>(DELIVERIES_PER_POLL * POLLS_MAX).fill(-Infinity);
   #failedAt = -Infinity;
 
   constructor(prefetch: Prefetch, tuning = TUNING) {
@@ -58,7 +61,7 @@ export class Planner {
     this.#score = Math.min(Math.max(this.#score + change, 0), 2 * BACKLOG_SCORE);
     this.#lastReceive = received === 0 ? 'empty' : received < asked ? 'short' : 'full';
     this.#streak = mayPrefetchJobs && received > 0 && this.#hasBacklog ? this.#streak + received : 0;
-    if (received > 0) this.#deliveredAt = now;
+    if (received > 0) this.#deliveredAt.copyWithin(1, 0)[0] = now;
   }
 
   noteFailure(code: string | undefined, now: number): void {
@@ -72,7 +75,8 @@ export class Planner {
   /** The worker starts the request, and asks again until there is none. */
   next(load: Load, now: number): Request | undefined {
     const tuning = this.#tuning;
-    const isActive = now < this.#deliveredAt + RECENT_MS && now >= this.#failedAt + RECENT_MS;
+    const recent = this.#deliveredAt.filter((at) => now < at + RECENT_MS).length;
+    const isActive = recent > 0 && now >= this.#failedAt + RECENT_MS;
     // Single jobs fill small polls, which looks like a backlog. A real one leaves no polls waiting.
     const hasPolls = load.open.filter(({ kind }) => kind === 'poll').length > 1;
     const jobRoom = hasPolls ? 0 : this.#prefetch.jobRoom(this.#streak);
@@ -82,7 +86,7 @@ export class Planner {
       kind === 'settle' || (kind === 'ackAndReceive' && tuning.receivesCountAsSettles);
     const spreadMax = this.#hasBacklog ? tuning.spreadBacklogSettlesMax : tuning.spreadSettlesMax;
     const maySettle = load.open.filter(isSettle).length < (spreads ? spreadMax : tuning.settlesMax);
-    const receive = load.mayReceive ? this.#nextReceive(load, spreads, jobRoom) : undefined;
+    const receive = load.mayReceive ? this.#nextReceive(load, spreads, jobRoom, recent) : undefined;
     if (receive?.size && (maySettle || !isSettle(receive))) return receive;
     return load.outcomes && maySettle ? { kind: 'settle' } : undefined;
   }
@@ -95,6 +99,7 @@ export class Planner {
     { messages, runs, open, outcomes }: Load,
     spreads: boolean,
     jobRoom: number,
+    recent: number,
   ): ReceiveRequest | undefined {
     const tuning = this.#tuning;
     const sizes = open.filter((request) => request.kind !== 'settle').map(({ size }) => size);
@@ -105,7 +110,8 @@ export class Planner {
       // A receive with acks cannot wait, so it is of use only under a backlog.
       const expectsMessages = this.#score >= (polls.length > 0 ? tuning.ackBesidePollScore : BACKLOG_SCORE);
       if (outcomes === 'acks' && expectsMessages) return { kind: 'ackAndReceive', size: size() };
-      const missing = Math.min(Math.max(this.#prefetch.concurrency - runs, 1), POLLS_MAX) - polls.length;
+      const wanted = this.#hasBacklog ? POLLS_MAX : Math.floor(recent / DELIVERIES_PER_POLL);
+      const missing = Math.max(Math.min(this.#prefetch.concurrency - runs, wanted), 1) - polls.length;
       return missing > 0 ? this.#poll(size(this.#hasBacklog ? 1 : missing), polls) : undefined;
     }
     const last = this.#lastReceive;

@@ -153,7 +153,7 @@ async fn result_arrives_through_a_proxy_that_ends_every_long_poll() {
     let (_dir, broker, ..) = start().await;
     let (proxy, cluster) = balanced(&broker.url).await;
     proxy.set_rule(|text, _| {
-        if text.contains("waitTime=20") || text.contains(r#""waitTime":5"#) {
+        if text.contains("waitTime=20") || text.contains(r#""waitTime":10"#) {
             Action::Respond(504, "<html>".to_owned())
         } else {
             Action::Forward

@@ -236,18 +236,17 @@ async fn spare_handlers_wait_neither_for_an_open_receive_nor_for_acks() {
     let (_dir, broker, _, direct) = start().await;
     let (proxy, cluster) = proxied(&broker.url).await;
     let job = direct.message_queue("q").job::<u8, u8>("job");
-    let mut receives = 0;
     let mut held = None;
-    proxy.set_rule(move |text, _| {
-        receives += usize::from(text.contains("/receive"));
-        // The third receive hangs. Its text has its unique id.
-        let is_held = receives >= 3 && *held.get_or_insert_with(|| text.to_owned()) == text;
+    let hold = move |text: &str, _: usize| {
+        // One receive hangs, whose text has its unique id. A large one may have all spare handlers.
+        let is_small = (1..=8).any(|size| text.contains(&format!(r#""maxMessages":{size},"#)));
+        let is_held = is_small && *held.get_or_insert_with(|| text.to_owned()) == text;
         if is_held || text.contains("/ack") {
             Action::Hold
         } else {
             Action::Forward
         }
-    });
+    };
     let (sender, mut started) = mpsc::unbounded_channel();
     let worker = cluster.message_queue("q").worker().concurrency(16).lease(HOUR);
     let worker = worker.job(&job, move |_, n| {
@@ -255,7 +254,11 @@ async fn spare_handlers_wait_neither_for_an_open_receive_nor_for_acks() {
         async move { Ok(n) }
     });
     let test = async {
-        for n in 0..12 {
+        for n in 0..11 {
+            // So many messages call for several polls.
+            if n == 8 {
+                proxy.set_rule(hold.clone());
+            }
             job.send(&n).await.unwrap();
             assert_eq!(started.recv().await, Some(n));
         }

@@ -35,9 +35,14 @@ _log = logging.getLogger("laneway")
 LEASE_SECONDS_MAX = 3600
 _PREFETCH_MAX = 10_000
 
-# Short, because a stopping worker waits for its poll. Cancelling it could drop a response that is under way,
-# whose messages would then wait for their lease to end, and lose an attempt.
-_POLL_SECONDS = 2
+# Envoy ends a request after 15 s by default.
+_POLL_SECONDS = 10
+# For short leases and `--until-empty`. It is also the most by which the worker underestimates a lease's age.
+SHORT_POLL_SECONDS = 2
+# A stop leaves a poll this long to respond, as it does under a backlog, and then aborts it.
+_POLL_GRACE_SECONDS = 0.25
+# How long a stop retries the report of its aborted polls. It covers a failover.
+_REPORT_SECONDS = 3.0
 # The least time between empty polls. A node that is shutting down responds to them at once.
 _POLL_PAUSE = 0.1
 # While enough polls wait, a lone message's handler and outcome go before the work of starting another.
@@ -130,6 +135,8 @@ class AsyncWorker:
         source.has_retry_delay = retry_delay is not None
         self._source, self._request_timeout, self._running = source, request_timeout, running
         self._lease_seconds, self._shutdown_timeout = lease_seconds, shutdown_timeout
+        # A lease may have begun with its poll, and must not need a renewal as soon as it arrives.
+        self._poll_seconds = min(_POLL_SECONDS, max(SHORT_POLL_SECONDS, lease_seconds // 3))
         # Every message from its receive until the broker has confirmed its settlement.
         self._leases: dict[Message, Lease] = {}
         self._concurrency = concurrency
@@ -189,6 +196,7 @@ class AsyncWorker:
         """Makes `run` finish the running handlers, return all other messages, and end."""
         self._stopping.set()
         self._dispatcher.stop()
+        self._wake.set()
 
     def set_concurrency(self, concurrency: int) -> None:
         """Changes how many handlers run at once. Lowering it interrupts none."""
@@ -232,7 +240,7 @@ class AsyncWorker:
             self._are_handlers_done = True
             self._wake.set()
             # Time for one attempt at a hung node, and one at another.
-            await asyncio.wait([pump], timeout=_POLL_SECONDS + 2 * self._request_timeout)
+            await asyncio.wait([pump], timeout=_REPORT_SECONDS + 2 * self._request_timeout)
         finally:
             if self._leases:
                 _log.warning("%d message(s) return only when their leases end", len(self._leases))
@@ -258,7 +266,7 @@ class AsyncWorker:
                 # The lease that they have may be enough.
                 with contextlib.suppress(LanewayError):
                     await self._source.renew(messages[start : start + most], seconds, _LATE_SECONDS)
-        deadline = monotonic() + _POLL_SECONDS + _LATE_SECONDS
+        deadline = monotonic() + _REPORT_SECONDS
         while (self._open or self._settler.has_work) and monotonic() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_RELEASE_POLL_SECONDS)
 
@@ -307,15 +315,45 @@ class AsyncWorker:
         gate.remove(message)
 
     async def _pump(self) -> None:
+        ending: asyncio.Task[None] | None = None
         while self._settler.has_work or self._open or not self._are_handlers_done:
             if self._stalls.has_stalled:
                 self._resize()
             if (seconds := self._linger()) > 0:
                 await asyncio.sleep(seconds)
             self._wake.clear()
+            if self._stopping.is_set() and not ending and self._has_polls():
+                ending = asyncio.Task(self._end_polls())
+                self._open[ending] = Request("receive", 1)
+                ending.add_done_callback(self._open.pop)
+                ending.add_done_callback(lambda _: self._wake.set())
             while request := self._planner.next(self._load(), monotonic()):
                 self._start_request(request)
             await self._wake.wait()
+
+    def _has_polls(self) -> bool:
+        return any(each.kind == "poll" for each in self._open.values())
+
+    async def _end_polls(self) -> None:
+        """An aborted poll may have leased messages. A receive reports it, and gives back what it gets."""
+        receives, failures = self._source.receives, 0
+        while self._has_polls():
+            receives.abort_polls(monotonic() - _POLL_GRACE_SECONDS)
+            await asyncio.sleep(_RELEASE_POLL_SECONDS)
+        deadline = monotonic() + _REPORT_SECONDS
+        while receives.has_lost and not self._error and (started := monotonic()) < deadline:
+            try:
+                _, messages = await self._source.exchange([], 1, self._lease_seconds, 0, False)
+            except LanewayError as error:
+                # A refused report, as for a deleted queue, does not fail the stop.
+                if not is_transient(error):
+                    return
+                failures += 1
+                await asyncio.sleep(min(backoff(failures, error), deadline - monotonic()))
+                continue
+            if messages:
+                self._accept(Request("receive", 1), messages, monotonic() - started)
+                self._wake.set()
 
     def _linger(self) -> float:
         unsent = self._settler.unsent
@@ -359,6 +397,9 @@ class AsyncWorker:
                 if timer:
                     timer.cancel()
 
+        if request.kind == "poll" and not self._has_received:
+            # The worker counts as ready after its first response.
+            request = Request("receive", request.size)
         settlements = self._settler.take() if request.settles else []
         # An eager task factory would run the request before it is registered.
         task = asyncio.Task(run())
@@ -368,7 +409,7 @@ class AsyncWorker:
     async def _exchange(self, request: Request, settlements: list[Settlement]) -> list[Settlement]:
         """Makes one request, and returns the settlements that must be sent again."""
         started, failures = monotonic(), self._failures
-        wait = _POLL_SECONDS if request.kind == "poll" else 0
+        wait = self._poll_seconds if request.kind == "poll" else 0
         one_per_group = self._prefetch.wants_one_per_group
         try:
             rejections, messages = await self._source.exchange(
@@ -387,7 +428,7 @@ class AsyncWorker:
                 may_prefetch = self._has_job_hint() and not gate.suspects
                 self._planner.on_response(request.size, len(messages), monotonic(), may_prefetch)
             if messages:
-                self._accept(request, messages, max(0, monotonic() - started - wait))
+                self._accept(request, messages, max(0, monotonic() - started - min(wait, SHORT_POLL_SECONDS)))
             elif not settlements and (request.kind == "poll" or failures):
                 # A node that is shutting down responds at once, whatever the queue holds.
                 if request.kind == "poll" and monotonic() - started >= wait / 2:

@@ -46,7 +46,7 @@ class LaneSource:
         mode = "all" if start == "oldest" else "new"
         self._pop = f"/api/v1/pop/queue/{escape(queue)}?consumerGroup={escape(group)}&subscriptionMode={mode}"
         self._headers = WANT_HINTS
-        self._receives = Receives()
+        self.receives = Receives()
         self._id = secrets.token_hex(8)
 
     def identify(self, concurrency: int) -> None:
@@ -78,13 +78,13 @@ class LaneSource:
                 path = "/api/v1/ack/batch"
                 results = await self._transport.request("POST", path, body, headers=self._headers)
                 return [_rejection(result) for result in results], []
-            with self._receives.attempt() as ids:
+            with self.receives.attempt() as ids:
                 response = await self._transport.request("POST", path, body, headers=self._headers | ids)
             results, popped = response["acks"], response["messages"]
         else:
             seconds = wait + self._transport.settings.timeout
             path += f"&wait=true&timeout={wait * 1000}"
-            with self._receives.attempt() as ids:
+            with self.receives.attempt(wait > 0) as ids:
                 response = await self._transport.request(
                     "GET",
                     path,

@@ -45,7 +45,7 @@ class MessageSource:
         self._headers = WANT_HINTS
         # Only for receives and renewals.
         self._job_names: dict[str, str] = {}
-        self._receives = Receives()
+        self.receives = Receives()
         self._id = secrets.token_hex(8)
 
     def identify(self, concurrency: int) -> None:
@@ -80,7 +80,7 @@ class MessageSource:
 
         async def receive(acks: Sequence[object]) -> Any:
             field = "results" if dict in map(type, acks) else "ack"
-            with self._receives.attempt() as ids:
+            with self.receives.attempt(wait > 0) as ids:
                 return await self._transport.request(
                     "POST",
                     f"{self._path}/receive",

@@ -7,6 +7,7 @@ spare handlers among polls at several nodes. Under a backlog, few large requests
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Collection
 from typing import Literal, NamedTuple
 
@@ -18,6 +19,8 @@ POLLS_MAX = 2 * _NODES_MAX
 SPREAD_SETTLES_MAX = 4
 # A worker keeps one poll after this long without a message, and for this long after a failure.
 _RECENT_SECONDS = 10.0
+# Without a backlog, each poll needs so many recent responses with messages. So polls cost less than the work.
+_DELIVERIES_PER_POLL = 2
 # A response of this size suggests a backlog, as a full one does.
 _LARGE_RESPONSE = 8
 # So many such responses show a backlog. Any other response cancels two.
@@ -54,7 +57,8 @@ class Planner:
         self._prefetch = prefetch
         self._nodes = _NODES_MAX
         self._score = _BACKLOG_SCORE
-        self._delivered_at = self._failed_at = -math.inf
+        self._delivered_at = deque([-math.inf], _DELIVERIES_PER_POLL * POLLS_MAX)
+        self._failed_at = -math.inf
         self._has_failed = False
         # How many jobs that may be prefetched have come in a row under a backlog.
         self._streak = 0
@@ -67,7 +71,7 @@ class Planner:
         continues = may_prefetch_jobs and received and self._score >= _BACKLOG_SCORE
         self._streak = self._streak + received if continues else 0
         if received:
-            self._delivered_at = now
+            self._delivered_at.append(now)
 
     def on_failure(self, code: str, now: float) -> None:
         if code in ("standby", "superseded"):
@@ -80,14 +84,12 @@ class Planner:
     def next(self, load: Load, now: float) -> Request | None:
         """The worker starts the request, and asks again until there is none."""
         has_backlog = self._score >= _BACKLOG_SCORE
-        is_active = self._failed_at <= now - _RECENT_SECONDS < self._delivered_at
+        is_active = self._failed_at <= now - _RECENT_SECONDS < self._delivered_at[-1]
         job_room = self._prefetch.job_room(self._streak)
         prefetches = job_room or (has_backlog and self._prefetch.is_on)
         spreads = is_active and self._prefetch.is_divisible and not prefetches
         may_settle = sum(each.settles for each in load.open) < (SPREAD_SETTLES_MAX if spreads else 1)
-        receive = (
-            self._next_jobs(load, job_room) if job_room else self._next_receive(load, spreads, has_backlog)
-        )
+        receive = self._next_jobs(load, job_room) if job_room else self._next_receive(load, spreads, now)
         if load.may_receive and receive and receive.size and (may_settle or not receive.settles):
             return receive
         return Request("settle") if load.outcomes and may_settle else None
@@ -104,7 +106,8 @@ class Planner:
             return Request("ackAndReceive", size, prefetch=prefetch)
         return Request("receive", size, prefetch=prefetch) if idle > 0 or size == most else None
 
-    def _next_receive(self, load: Load, spreads: bool, has_backlog: bool) -> Request | None:
+    def _next_receive(self, load: Load, spreads: bool, now: float) -> Request | None:
+        has_backlog = self._score >= _BACKLOG_SCORE
         sizes = [each.size for each in load.open if each.size]
         polls = [each.node for each in load.open if each.kind == "poll"]
 
@@ -120,6 +123,8 @@ class Planner:
         if not spreads:
             # A retry does not wait, so it succeeds even if every long poll is cut off.
             return Request("receive" if self._has_failed else "poll", size())
-        missing = min(max(self._prefetch.concurrency - load.runs, 1), POLLS_MAX) - len(polls)
+        recent = sum(at > now - _RECENT_SECONDS for at in self._delivered_at)
+        wanted = POLLS_MAX if has_backlog else recent // _DELIVERIES_PER_POLL
+        missing = max(min(self._prefetch.concurrency - load.runs, wanted), 1) - len(polls)
         node = min(range(self._nodes), key=polls.count)
         return Request("poll", size(1 if has_backlog else missing), node) if missing > 0 else None

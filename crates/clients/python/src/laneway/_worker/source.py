@@ -12,6 +12,7 @@ from urllib.parse import urlencode
 from .._errors import LanewayError, is_disk_full
 from .._failures import ErrorDetails
 from .._message import Message
+from .._receives import Receives
 
 if TYPE_CHECKING:
     from .. import _wire as wire
@@ -67,6 +68,7 @@ class BatchLimit:
 
 class Source(Protocol):
     queue: str
+    receives: Receives
     # The most messages or settlements in one request.
     batch_max: int
     # Whether one request can have several verbs.
