@@ -35,6 +35,9 @@ use crate::stats::say;
 /// Sends from this long before a fault count for it, because it may catch them in flight.
 const LEAD_IN: Duration = Duration::from_millis(500);
 
+/// Longer than a worker keeps several polls after a job.
+const IDLE: Duration = Duration::from_secs(12);
+
 /// Below the default of `disk_free_bytes_min`.
 const LOW_DISK_BYTES: u64 = 200 << 20;
 
@@ -65,6 +68,12 @@ pub struct Options {
     /// Give the clients one address, behind this HAProxy binary with the Helm chart's readiness probe.
     #[arg(long, value_name = "PATH")]
     haproxy: Option<PathBuf>,
+    /// Make HAProxy balance HTTP requests, and hold back each response until it is complete.
+    #[arg(long, requires = "haproxy")]
+    buffering: bool,
+    /// Send nothing for 12 seconds before each fault, so that it meets workers which only wait.
+    #[arg(long)]
+    idle: bool,
     /// Set no bound on the times, as on a busy machine. Every send and every job must still succeed.
     /// A node that leads nothing passes its turn to a leader.
     #[arg(long)]
@@ -169,7 +178,7 @@ async fn run_cluster(options: &Options, faults: &[Fault], binary: &Path, dir: &P
     let haproxy = options
         .haproxy
         .as_ref()
-        .map(|binary| Haproxy::start(binary, &nodes, dir))
+        .map(|binary| Haproxy::start(binary, &nodes, options.buffering, dir))
         .transpose()?;
     let (urls, target) = match &haproxy {
         Some(haproxy) => (haproxy.url.clone(), Target::OneAddress),
@@ -214,6 +223,10 @@ async fn inject_faults(
     let duration = Duration::from_secs(options.seconds);
     for &fault in faults {
         for &node in &options.node {
+            if options.idle {
+                load.ledger.lock().jobs_max = 0;
+                sleep(IDLE).await;
+            }
             let node = if options.untimed && nodes.led_by(node).await.is_empty() {
                 nodes.leader_of("0", READY_MAX).await?
             } else {
@@ -231,6 +244,7 @@ async fn inject_faults(
                 .note(format!("{fault:?}: node {node}, which leads {led:?}"));
             load.ledger.lock().is_before_fault = false;
             let frozen = block_in_place(|| fault.inject(nodes, node, duration))?;
+            load.ledger.lock().jobs_max = usize::MAX;
             if let Some(server) = &mut nats {
                 server.inject(fault)?;
             }

@@ -1,7 +1,8 @@
 //! One address for all nodes: HAProxy on loopback, which acts like the Helm chart's Service.
 //!
 //! It balances TCP connections and uses the chart's readiness probe. Like a Service, it leaves the open
-//! connections of an unready node alone.
+//! connections of an unready node alone. It can also act as an HTTP proxy that buffers, and so hides the
+//! heartbeats of long polls.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -23,11 +24,16 @@ pub(super) struct Haproxy {
 }
 
 impl Haproxy {
-    pub(super) fn start(binary: &Path, nodes: &Nodes, dir: &Path) -> Result<Self> {
+    pub(super) fn start(binary: &Path, nodes: &Nodes, is_buffering: bool, dir: &Path) -> Result<Self> {
         let address = format!("127.0.0.1:{}", free_port()?);
+        let mode = if is_buffering {
+            "http\n http-response wait-for-body time 5m"
+        } else {
+            "tcp"
+        };
         let mut config = format!(
             "global\n maxconn 400\n nbthread 1\n\
-             listen laneway\n bind {address}\n mode tcp\n balance roundrobin\n option redispatch\n \
+             listen laneway\n bind {address}\n mode {mode}\n balance roundrobin\n option redispatch\n \
              timeout connect 1s\n timeout client 5m\n timeout server 5m\n{}",
             health_check()?
         );
