@@ -26,6 +26,7 @@ mod pipeline;
 mod plan;
 mod probes;
 mod ready;
+mod repeats;
 mod retention;
 mod running;
 mod scan;
@@ -42,6 +43,8 @@ pub use crate::driver::LogPosition;
 pub use crate::open_error::OpenError;
 pub use crate::stores::Stores;
 pub use ask::{Ask, ClaimAsk, PartitionHandle, PushAsk, PushAskItem};
+#[doc(hidden)]
+pub use repeats::read_pack;
 pub use running::Running;
 pub use scan::LaneVisitor;
 #[doc(hidden)]

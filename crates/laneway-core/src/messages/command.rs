@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controls::ControlOp;
 use super::forms::receive_op;
-use super::jobs::{DeleteRecords, Keep, NewPack, PackDormant};
+use super::jobs::{DeleteRecords, Keep, NewPack, NewRecordPack, PackDormant, PackedEntries};
 use super::settlement::SettlePart;
 use super::workflows::WorkflowCommand;
 use super::{
@@ -51,6 +51,12 @@ pub enum MessageCommand {
     /// unread do not count towards the limits on delivery records. Needs feature level 9.
     #[doc(hidden)]
     FreeCancels,
+    /// Needs feature level 9.
+    #[doc(hidden)]
+    StorePacks(Vec<NewRecordPack>),
+    /// Needs feature level 9.
+    #[doc(hidden)]
+    DeletePacked(PackedEntries),
 }
 
 impl MessageCommand {
@@ -69,10 +75,12 @@ impl MessageCommand {
             Self::PutQueue(_)
             | Self::Trim
             | Self::DeleteRecords(_)
+            | Self::DeletePacked(_)
             | Self::RaiseRecordLimits
             | Self::FreeCancels => Vec::new(),
             Self::Workflow(command) => command.blocks_mut(),
             Self::PackJobs(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
+            Self::StorePacks(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
             Self::PackDormant(command) => command.attempts.iter_mut().map(|new| &mut new.block).collect(),
             Self::Queue { operation, .. } => Self::blocks_of(operation),
         }

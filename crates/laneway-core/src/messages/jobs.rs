@@ -3,7 +3,11 @@
 mod details;
 mod dormant;
 mod listing;
+mod pack_filter;
+mod pack_frame;
+mod pack_search;
 mod packs;
+mod record_packs;
 mod retry;
 mod sleep;
 mod start;
@@ -19,7 +23,11 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use self::details::*;
 pub use self::dormant::*;
 pub use self::listing::*;
+pub use self::pack_filter::*;
+pub use self::pack_frame::*;
+pub use self::pack_search::*;
 pub use self::packs::*;
+pub use self::record_packs::*;
 pub use self::retry::*;
 pub use self::sleep::*;
 pub use self::start::*;
@@ -257,6 +265,11 @@ impl JobRecord {
         self.spec().map_or("", |spec| &spec.name)
     }
 
+    /// A record from below feature level 8 has none.
+    pub fn tenant(&self) -> Option<&str> {
+        self.spec()?.group.as_deref()
+    }
+
     /// The frames of its progress, result and arguments.
     pub fn values(&self) -> [Option<Offset>; 3] {
         let arguments = self.details.as_ref().map(|details| details.arguments);
@@ -362,9 +375,9 @@ pub struct JobView {
 }
 
 impl JobView {
-    /// Its tenant. A record from below feature level 8 has none.
+    /// Its tenant.
     pub fn group(&self) -> Option<&str> {
-        self.record.spec()?.group.as_deref()
+        self.record.tenant()
     }
 
     pub fn reference(&self) -> JobRef {

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{ControlState, Controls, KeyRate, SlotKey};
-use super::jobs::{DormantPack, JobDetails, JobId, JobPack, JobRecord, JobStart, SleepState, StoredAttempts};
+use super::jobs::{
+    DormantPack, JobDetails, JobId, JobPack, JobRecord, JobStart, PackId, RecordPack, SleepState,
+    StoredAttempts,
+};
 use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
@@ -100,6 +103,8 @@ pub enum MessageKey {
     RaisedLimits,
     #[doc(hidden)]
     FreeCancels,
+    #[doc(hidden)]
+    RecordPack(PackId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -157,6 +162,8 @@ pub enum MessageRow {
     RaisedLimits,
     #[doc(hidden)]
     FreeCancels,
+    #[doc(hidden)]
+    RecordPack(Box<RecordPack>),
 }
 
 /// A queue in one partition.

@@ -52,7 +52,7 @@ use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
-use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord};
+use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord, PackId, RecordPack};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation, Position,
@@ -89,6 +89,7 @@ pub struct MessageTables {
     records: BTreeMap<JobId, Box<JobRecord>>,
     workflows: BTreeMap<WorkflowId, Workflow>,
     packs: BTreeMap<u32, Box<JobPack>>,
+    record_packs: BTreeMap<PackId, Box<RecordPack>>,
     dormant: BTreeMap<u32, Box<DormantPack>>,
     has_raised_limits: bool,
     has_free_cancels: bool,
@@ -196,6 +197,8 @@ impl Engine<'_> {
             MessageCommand::Trim => self.trim(),
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::PackJobs(packs) => packs.iter().for_each(|pack| self.pack_jobs(pack)),
+            MessageCommand::StorePacks(packs) => packs.into_iter().for_each(|pack| self.store_pack(pack)),
+            MessageCommand::DeletePacked(entries) => return Ok(self.delete_packed(&entries)),
             MessageCommand::PackDormant(command) => self.pack_dormant(&command),
             MessageCommand::RaiseRecordLimits => {
                 self.touch(MessageKey::RaisedLimits);

@@ -39,6 +39,7 @@ impl PartitionMachine {
             Command::Messages(MessageCommand::Queue { operation, .. }) => owns_operation(operation, owns),
             Command::Messages(MessageCommand::Workflow(command)) => owns(command.slot()),
             Command::Messages(MessageCommand::DeleteRecords(command)) => command.slots().all(owns),
+            Command::Messages(MessageCommand::DeletePacked(entries)) => owns(entries.pack.slot),
             Command::Controls(ControlCommand::Intervene(intervention)) => owns(intervention.lane.slot()),
             Command::State(StateCommand::Transact(transaction)) => owns_transaction(transaction),
             Command::State(StateCommand::TransactMessages(transaction, parts)) => {
@@ -51,6 +52,7 @@ impl PartitionMachine {
                 | MessageCommand::RaiseRecordLimits
                 | MessageCommand::FreeCancels
                 | MessageCommand::PackJobs(_)
+                | MessageCommand::StorePacks(_)
                 | MessageCommand::PackDormant(_),
             )
             | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })

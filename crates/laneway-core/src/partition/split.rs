@@ -134,6 +134,7 @@ impl PartitionMachine {
             RowKey::Messages(MessageKey::JobRecord(id)) => Some(id.slot()),
             RowKey::Messages(MessageKey::Workflow(id)) => Some(id.slot()),
             RowKey::Messages(MessageKey::JobPack(number)) => Some(self.messages().pack_slot(number)),
+            RowKey::Messages(MessageKey::RecordPack(id)) => Some(id.slot),
             RowKey::Messages(MessageKey::DormantPack(number)) => Some(self.messages().dormant_slot(number)),
             RowKey::Controls(ControlKey::History(key)) => Some(key.lane().slot()),
             RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),

@@ -31,6 +31,7 @@ pub(super) async fn selection(call: &Call) -> Result<JobSelection, ApiError> {
         state: params::state(call, &view::JOB_STATES, job_state)?,
         since: time(call, "since")?.unwrap_or(WallTime(0)),
         before: time(call, "until")?.map(|until| (WallTime(until.0.saturating_add(1)), JobId(0))),
+        group: None,
     };
     Ok(JobSelection {
         filter,

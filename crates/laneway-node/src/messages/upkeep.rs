@@ -201,7 +201,9 @@ async fn maintain_records(owner: &Messages, leader: &Leader<'_>, work: &Work) ->
     if work.has_packable_jobs && level >= FeatureLevel::RELEASE_0_7 {
         error = leader.pack_dormant(owner.dormant_policy()).await.err().or(error);
     }
-    if work.has_records && owner.has_details() {
+    if work.has_records && level >= FeatureLevel::RELEASE_0_9 {
+        error = leader.store_packs().await.err().or(error);
+    } else if work.has_records && owner.has_details() {
         error = leader.pack_jobs().await.err().or(error);
     }
     error

@@ -12,6 +12,8 @@ mod long_polls;
 #[cfg(test)]
 mod oldest;
 #[cfg(test)]
+mod packs;
+#[cfg(test)]
 mod progress;
 #[cfg(test)]
 mod queue_expiry;

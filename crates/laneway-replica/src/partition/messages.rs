@@ -36,6 +36,9 @@ impl Running {
         draft: &mut Draft,
     ) -> Plan {
         let respond = |reply| Plan::Answer(Ok(Reply::Messages(reply)));
+        if let Err(error) = self.mark_repeats(&mut command, draft.stamps.wall) {
+            return Plan::Answer(Err(error));
+        }
         match &mut command {
             MessageCommand::Queue {
                 operation:
@@ -244,6 +247,11 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             receipts.map(settle_bytes).chain(parts).sum()
         }
         MessageCommand::DeleteRecords(command) => size_of_val(command.ids.as_slice()),
+        MessageCommand::DeletePacked(command) => size_of_val(command.entries.as_slice()),
+        MessageCommand::StorePacks(packs) => packs
+            .iter()
+            .map(|pack| size_of_val(pack.plan.sources.as_slice()) + 3 * usize::from(pack.summary.count))
+            .sum(),
         MessageCommand::PackDormant(command) => size_of_val(command.spans.as_slice()),
         MessageCommand::PackJobs(packs) => packs
             .iter()

@@ -68,7 +68,10 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::ReleaseClaim(_)
         | Command::Controls(ControlCommand::History(_))
         | Command::Messages(
-            MessageCommand::Workflow(_) | MessageCommand::PackJobs(_) | MessageCommand::PackDormant(_),
+            MessageCommand::Workflow(_)
+            | MessageCommand::PackJobs(_)
+            | MessageCommand::StorePacks(_)
+            | MessageCommand::PackDormant(_),
         )
         | Command::PackLanes(_)
         | Command::Tick => true,

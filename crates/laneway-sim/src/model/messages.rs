@@ -79,6 +79,7 @@ struct Choices {
     received: Vec<Position>,
     /// Visible messages that a receive set aside for the dead-letter queue, or dropped.
     skipped: Vec<Position>,
+    /// The jobs that a command has moved to a pack, or has deleted from one.
     packed: Vec<JobId>,
     /// The lanes of a receive that takes only retries. It may be short, and ignores priorities.
     retry_lanes: Option<Vec<laneway_core::ids::LaneId>>,
@@ -120,7 +121,9 @@ impl MessageModel {
                 }
             }
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
-            MessageCommand::PackJobs(_) => self.pack_jobs(),
+            MessageCommand::PackJobs(_) => self.pack_jobs(false),
+            MessageCommand::StorePacks(_) => self.pack_jobs(true),
+            MessageCommand::DeletePacked(_) => reply = self.delete_packed(),
             // Nobody can tell a dormant job from another.
             MessageCommand::PackDormant(_) => {}
             // No history is long enough to reach either limit.

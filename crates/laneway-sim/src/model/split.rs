@@ -112,6 +112,7 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         }
         Command::Messages(MessageCommand::Workflow(command)) => vec![command.slot()],
         Command::Messages(MessageCommand::DeleteRecords(command)) => command.slots().collect(),
+        Command::Messages(MessageCommand::DeletePacked(entries)) => vec![entries.pack.slot],
         Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
             Operation::Send(send)
             | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)) => {

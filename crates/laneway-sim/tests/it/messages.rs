@@ -3,6 +3,7 @@
 mod generator;
 mod jobs;
 mod parts;
+mod record_packs;
 mod sleep;
 mod transactions;
 mod workflows;
@@ -80,6 +81,10 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
                 .pack_dormant()
                 .map_err(|why| format!("seed {seed}, packing at step {step}: {why}"))?;
         }
+        if generator.has_workflows && seed % 4 != 3 {
+            let cases = generator.use_record_packs();
+            seen.extend(cases.map_err(|why| format!("seed {seed}, record packs at step {step}: {why}"))?);
+        }
         let extra = (scope == Scope::Sleeps).then(|| generator.draw_sleep());
         let command = extra.flatten().unwrap_or_else(|| generator.next_command());
         let pair = &mut generator.pair;
@@ -145,6 +150,12 @@ fn workflows_match_the_model() {
                 "Skipped",
                 "given back",
                 "packed",
+                "on disk",
+                "on disk, converted",
+                "on disk, merged",
+                "on disk, refused",
+                "on disk, deleted",
+                "on disk, repeated",
                 "dormant None",
                 "dormant Some(DeadLettered)",
                 "dormant Some(Expired)",

@@ -15,6 +15,7 @@ mod golden_history;
 mod golden_jobs;
 mod golden_messages;
 mod golden_parking;
+mod golden_record_packs;
 mod golden_recovery;
 mod golden_registry;
 mod golden_replay;

@@ -30,12 +30,14 @@ pub enum Keep {
     Seconds(u32),
     /// Needs feature level 5.
     Detailed(u32, Box<JobOptions>),
+    /// The leader has found a finished job with its chosen id, which was sent then. Needs feature level 9.
+    Repeated(WallTime),
 }
 
 impl Keep {
     pub fn seconds(&self) -> Option<u32> {
         match self {
-            Self::No => None,
+            Self::No | Self::Repeated(_) => None,
             Self::Seconds(seconds) | Self::Detailed(seconds, _) => Some(*seconds),
         }
     }

@@ -18,6 +18,9 @@ pub struct JobFilter {
     pub state: Option<JobState>,
     pub since: WallTime,
     pub before: Option<JobKey>,
+    /// A tenant. From feature level 9 it travels beside the filter, and before that only gateways apply it.
+    #[serde(skip)]
+    pub group: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

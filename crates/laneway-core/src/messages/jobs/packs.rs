@@ -1,4 +1,4 @@
-//! Finished records in their small form. Needs feature level 5.
+//! Finished records in their small form of feature levels 5 to 8. Record packs replace it from level 9.
 //!
 //! The leader moves the records of many jobs, with their values, into one frame of the value lane. The
 //! machine keeps only what finds, orders and expires them.
@@ -21,7 +21,7 @@ pub const PACKED_JOB_BYTES: u64 = 48;
 const PACKED_RESULT_BYTES_MAX: u32 = 80 << 10;
 
 impl JobRecord {
-    /// Whether it may move to a [`JobPack`]. A dead letter may be replayed, and a workflow keeps its jobs
+    /// Whether it may move to a pack. A dead letter may be replayed, and a workflow keeps its jobs
     /// together.
     pub(crate) fn may_move_to_disk(&self) -> bool {
         self.end.is_some_and(|(_, end)| end != JobEnd::DeadLettered)
@@ -36,20 +36,23 @@ impl JobRecord {
 pub struct PackPolicy {
     pub(crate) jobs_min: usize,
     pub(crate) age_seconds: u64,
+    /// Once a record is this old, record packs take all records, however few a slot has.
+    pub(crate) patience_seconds: u64,
 }
 
 impl PackPolicy {
     /// Whoever awaits a result reads it before it is packed.
-    pub const USUAL: Self = Self::new(64, 2);
-    pub const SMALL: Self = Self::new(24, 2);
-    pub const IMMEDIATE: Self = Self::new(24, 0);
+    pub const USUAL: Self = Self::new(64, 2, 30);
+    pub const SMALL: Self = Self::new(24, 2, 5);
+    pub const IMMEDIATE: Self = Self::new(24, 0, 1);
     /// In a smaller pack, a finished job and its ack would weigh about as much as a waiting job.
-    pub const SMALLEST: Self = Self::new(12, 0);
+    pub const SMALLEST: Self = Self::new(12, 0, 0);
 
-    const fn new(jobs_min: usize, age_seconds: u64) -> Self {
+    const fn new(jobs_min: usize, age_seconds: u64, patience_seconds: u64) -> Self {
         Self {
             jobs_min,
             age_seconds,
+            patience_seconds,
         }
     }
 }

@@ -31,6 +31,7 @@ impl MessageTables {
             MessageKey::JobRecord(id) => self.records.contains_key(&id),
             MessageKey::Workflow(id) => self.workflows.contains_key(&id),
             MessageKey::JobPack(number) => self.packs.contains_key(&number),
+            MessageKey::RecordPack(id) => self.record_packs.contains_key(&id),
             MessageKey::DormantPack(number) => self.dormant.contains_key(&number),
         }
     }
@@ -77,6 +78,7 @@ impl MessageTables {
                 }
             }
             MessageKey::JobPack(number) => MessageRow::JobPack(self.packs[&number].clone()),
+            MessageKey::RecordPack(id) => MessageRow::RecordPack(self.record_packs[&id].clone()),
             MessageKey::DormantPack(number) => MessageRow::DormantPack(self.dormant[&number].clone()),
             MessageKey::Workflow(id) => MessageRow::Workflow(Box::new(self.workflows[&id].clone())),
         })
@@ -131,6 +133,11 @@ impl MessageTables {
             }
             (MessageKey::JobPack(number), MessageRow::JobPack(row)) if row.is_sound() => {
                 self.packs.insert(number, row);
+            }
+            (MessageKey::RecordPack(id), MessageRow::RecordPack(row))
+                if id.slot.0 < SLOTS && row.is_sound() =>
+            {
+                self.record_packs.insert(id, row);
             }
             (MessageKey::Workflow(id), MessageRow::Workflow(row))
                 if row.plan.is_sound() && row.steps.len() == row.plan.steps.len() =>
@@ -198,6 +205,7 @@ impl MessageTables {
             MessageKey::JobRecord(id) => _ = self.records.remove(&id),
             MessageKey::Workflow(id) => _ = self.workflows.remove(&id),
             MessageKey::JobPack(number) => _ = self.packs.remove(&number),
+            MessageKey::RecordPack(id) => _ = self.record_packs.remove(&id),
             MessageKey::DormantPack(number) => _ = self.dormant.remove(&number),
         }
     }
@@ -243,6 +251,7 @@ impl MessageTables {
             .chain(keys!(&self.dormant, MessageKey::DormantPack))
             .chain(raised.filter(|_| self.has_raised_limits && after < raised))
             .chain(free.filter(|_| self.has_free_cancels && after < free))
+            .chain(keys!(&self.record_packs, MessageKey::RecordPack))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {

@@ -1,8 +1,8 @@
 //! The records of jobs in a partition.
 //!
 //! **Invariants.** A record shares its slot with its message. A job that has not ended has a message.
-//! [`Engine::edit_record`] is the only way to change what an index sees. An id is in the records or in
-//! one pack, never in both. A job that has ended has the default start.
+//! [`Engine::edit_record`] is the only way to change what an index sees. A live id is in the records or
+//! in one pack, never in both. A job that has ended has the default start.
 
 pub(super) mod attempts;
 mod delete;
@@ -13,6 +13,7 @@ mod list;
 mod log;
 mod packs;
 mod query;
+mod record_packs;
 mod restore;
 mod sleep;
 mod start;

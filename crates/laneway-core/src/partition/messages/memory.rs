@@ -96,7 +96,11 @@ impl WeighedKey for MessageKey {
             Self::Page(_) | Self::Controls(_) => RowKind::Messages,
             Self::Acks(_) | Self::Reply(_) => RowKind::KeptResponses,
             Self::Parking(_) => RowKind::Failures,
-            Self::JobRecord(_) | Self::Workflow(_) | Self::JobPack(_) | Self::DormantPack(_) => RowKind::Jobs,
+            Self::JobRecord(_)
+            | Self::Workflow(_)
+            | Self::JobPack(_)
+            | Self::RecordPack(_)
+            | Self::DormantPack(_) => RowKind::Jobs,
         }
     }
 }
@@ -146,6 +150,10 @@ impl MessageTables {
                 .map_or_else(Weight::default, |record| record.weight()),
             MessageKey::JobPack(number) => self.packs.get(&number).map_or_else(Weight::default, |pack| {
                 let bytes = PACK_BYTES + PACKED_JOB_BYTES * count(pack.jobs.len());
+                Weight::of_queue(pack.queue, Stage::Finished, bytes)
+            }),
+            MessageKey::RecordPack(id) => self.record_packs.get(&id).map_or_else(Weight::default, |pack| {
+                let bytes = PACK_BYTES + count(pack.summary.filter.bytes() + pack.deleted.len());
                 Weight::of_queue(pack.queue, Stage::Finished, bytes)
             }),
             MessageKey::DormantPack(number) => self
@@ -329,6 +337,8 @@ impl MessageCommand {
             | Self::FreeCancels
             | Self::DeleteRecords(_)
             | Self::PackJobs(_)
+            | Self::StorePacks(_)
+            | Self::DeletePacked(_)
             | Self::PackDormant(_) => return Growth::None,
             Self::Workflow(command) => return workflow_growth(command),
             Self::Queue { operation, .. } => operation,

@@ -1,19 +1,21 @@
 //! Deleting finished records in batches. Nothing here reserves memory, so it works on a full node.
 //!
-//! A batch is a range of ids across all partitions, so a cursor stays valid through a split.
+//! A batch is a range of ids across all partitions, so a cursor stays valid through a split. After the
+//! records in memory come the jobs in record packs, whose cursor names a pack.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{DeleteRecords, JobView, RecordFilter, RecordKind};
+use laneway_core::ids::{PartitionId, Slot};
+use laneway_core::internal::jobs::{DeleteRecords, JobView, PackId, RecordFilter, RecordKind};
 use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
 use super::errors::{failed, undeletable};
+use super::packs::delete::{DeleteInPacks, format_cursor, parse_cursor};
 use super::records::Response;
 use crate::api::RequestError;
 use crate::messages::leader::Leader;
@@ -40,6 +42,12 @@ impl Messages {
         dry_run: bool,
     ) -> Response<'a, DeletedBatch> {
         Box::pin(async move {
+            if let Some(from) = cursor
+                .and_then(parse_cursor)
+                .filter(|_| filter.kind == RecordKind::Job)
+            {
+                return self.delete_packed(&filter, from, 0, dry_run).await;
+            }
             let from = cursor.map_or(Ok(0), |text| u128::from_str_radix(text, 16));
             let from = from.map_err(|_| failed(Error::invalid_cursor()))?;
             self.router
@@ -53,6 +61,10 @@ impl Messages {
             let (ids, next) = merge(self.router.ask_all(find).await?, from);
             if !dry_run {
                 self.delete_ids(filter.kind, filter.age_seconds, &ids).await?;
+            }
+            if next.is_none() && filter.kind == RecordKind::Job {
+                let from = PackId::start_of(Slot(0));
+                return self.delete_packed(&filter, from, ids.len(), dry_run).await;
             }
             Ok(DeletedBatch {
                 count: ids.len() as u64,
@@ -68,12 +80,37 @@ impl Messages {
                 .require_level(FeatureLevel::RELEASE_0_5, "deleting a job")
                 .await?;
             undeletable(&job.record).map_or(Ok(()), Err)?;
-            self.delete_ids(RecordKind::Job, 0, &[job.id.0]).await
+            self.delete_ids(RecordKind::Job, 0, &[job.id.0]).await?;
+            if self.router.has_level(FeatureLevel::RELEASE_0_9).await? {
+                self.router
+                    .at_slot(job.id.slot(), DeleteInPacks::Job(job.id))
+                    .await?;
+            }
+            Ok(())
         })
     }
 }
 
 impl Messages {
+    /// Fills up a batch that has `done` records.
+    async fn delete_packed(
+        &self,
+        filter: &RecordFilter,
+        from: PackId,
+        done: usize,
+        dry_run: bool,
+    ) -> Result<DeletedBatch, RequestError> {
+        let (count, next) = if self.router.has_level(FeatureLevel::RELEASE_0_9).await? {
+            Box::pin(self.delete_in_packs(filter, from, BATCH_MAX.saturating_sub(done), dry_run)).await?
+        } else {
+            (0, None)
+        };
+        Ok(DeletedBatch {
+            count: (done + count) as u64,
+            next_cursor: next.map(format_cursor),
+        })
+    }
+
     async fn delete_ids(&self, kind: RecordKind, age_seconds: u32, ids: &[u128]) -> Result<(), RequestError> {
         let delete = |table: RouteTable| {
             let mut parts: BTreeMap<Route, Vec<u128>> = BTreeMap::new();

@@ -1,7 +1,7 @@
 //! Finding a job by a chosen id in any slot, by its message, or by its unique key.
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::jobs::{JobId, JobRef};
+use laneway_core::internal::jobs::{EntryKind, JobId, JobRef, PackKey};
 use laneway_core::messages::Position;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
@@ -88,11 +88,19 @@ impl AtLeader for FindChosen {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
+        let Self(like) = self;
         let found = partition.look_linear(move |running| {
-            running
-                .machine
-                .messages()
-                .job_in_any_slot(self.0, running.now().wall)
+            let (tables, now) = (running.machine.messages(), running.now().wall);
+            let packs = || tables.packs_with_chosen(PackKey::id(like.0), now);
+            tables.job_in_any_slot(like, now).ok_or_else(packs)
+        });
+        let packs = match found.await? {
+            Ok(id) => return Ok(Some(id)),
+            Err(packs) => packs,
+        };
+        let leader = Leader::new(replicas, partition)?;
+        let found = leader.find_packed(packs, move |pack, _, entry| {
+            Some(like.in_slot(pack.slot)).filter(|id| entry.kind == EntryKind::Job && entry.id == id.0)
         });
         found.await
     }

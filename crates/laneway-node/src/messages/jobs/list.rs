@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobFilter, JobId, JobKey, Listed, Located};
+use laneway_core::internal::jobs::{JobFilter, JobId, JobKey, Listed, Located, PackQuery};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
@@ -78,11 +78,22 @@ impl Messages {
     }
 
     async fn ask_lists(&self, list: ListJobs, only_open: bool) -> Result<Vec<Listed<FullJob>>, RequestError> {
-        Ok(if only_open {
-            Box::pin(self.router.ask_all(ListOpenJobs(list))).await?
-        } else {
-            Box::pin(self.router.ask_all(list)).await?
-        })
+        Ok(
+            if let Some(group) = list.0.group.clone()
+                && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
+            {
+                Box::pin(self.router.ask_all(ListTenantJobs {
+                    list,
+                    group,
+                    only_open,
+                }))
+                .await?
+            } else if only_open {
+                Box::pin(self.router.ask_all(ListOpenJobs(list))).await?
+            } else {
+                Box::pin(self.router.ask_all(list)).await?
+            },
+        )
     }
 }
 
@@ -142,6 +153,24 @@ impl AtLeader for ListOpenJobs {
     }
 }
 
+/// Needs feature level 9.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListTenantJobs {
+    list: ListJobs,
+    group: String,
+    only_open: bool,
+}
+
+impl AtLeader for ListTenantJobs {
+    const WRITES: bool = false;
+    type Answer = Listed<FullJob>;
+
+    async fn run(mut self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        self.list.0.group = Some(self.group);
+        self.list.list(replicas, group, self.only_open).await
+    }
+}
+
 impl ListJobs {
     async fn list(
         self,
@@ -151,7 +180,7 @@ impl ListJobs {
     ) -> Result<Listed<FullJob>, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
-        let name = self.0.name.clone();
+        let Self(filter, limit) = self.clone();
         let listed = leader.query(move |tables, now| {
             let (mut jobs, end) = if only_open {
                 tables.list_open_jobs(&self.0, self.1, now.wall)
@@ -163,9 +192,13 @@ impl ListJobs {
                     job.wait = tables.job_wait(job, now);
                 }
             }
-            (jobs, end)
+            // The page ends where the list of the jobs in memory does, if not sooner.
+            let mut query = PackQuery::of_jobs(&self.0);
+            query.since = end.map_or(query.since, |(time, _)| time.max(query.since));
+            let scan = (!only_open).then(|| tables.packs_to_list(query, limit, now.wall));
+            (jobs, end, scan.filter(|scan| !scan.is_empty()))
         });
-        let (mut jobs, end) = listed.await?;
+        let (mut jobs, end, scan) = listed.await?;
         let records = jobs
             .iter_mut()
             .filter_map(|(_, located)| match located {
@@ -184,10 +217,16 @@ impl ListJobs {
                 Located::Record(job) => JobStatus::without_values(*job),
                 Located::Packed(id, _) => packed.remove(&id)?,
             };
-            let matches = name.as_ref().is_none_or(|name| name == status.job.record.name());
+            let matches = filter
+                .name
+                .as_ref()
+                .is_none_or(|name| name == status.job.record.name());
             matches.then(|| (key, status.into()))
         });
-        Ok((jobs.collect(), end))
+        let in_memory = (jobs.collect(), end);
+        let Some(scan) = scan else { return Ok(in_memory) };
+        let on_disk = leader.list_packed(scan, filter).await?;
+        Ok(merge(vec![in_memory, on_disk], limit))
     }
 }
 

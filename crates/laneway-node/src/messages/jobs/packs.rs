@@ -1,17 +1,21 @@
-//! Writing and reading packs. A pack's frame lists the id and the encoded [`FullJob`] of each of its jobs, so
-//! that a reader decodes only those that it wants.
+//! Finished jobs on disk. The modules are about record packs, and this file about the packs of feature levels 5
+//! to 8, whose frame lists the id and the encoded [`FullJob`] of each job.
+
+pub(crate) mod delete;
+mod read;
+mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use laneway_core::ids::Offset;
-use laneway_core::internal::jobs::{JobId, JobView, NewPack};
+use laneway_core::internal::jobs::{JobId, JobView, NewPack, PackFrame};
 use laneway_core::internal::state::value_lane;
 use laneway_core::messages::MessageCommand;
 use laneway_storage::codec::{self, DecodeError};
 
 use super::records::{FullJob, JobStatus};
-use crate::api::{ErrorCode, RequestError};
+use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::messages::leader::Leader;
 use crate::messages::payloads::write_block;
 use crate::routing::unreadable;
@@ -24,6 +28,11 @@ const MARK: &[u8] = b"pack";
 
 const PACKS_PER_COMMAND_MAX: usize = 8;
 const COMMANDS_PER_PASS_MAX: usize = 16;
+
+fn moved() -> RequestError {
+    let message = "a finished job was moved while it was read; retry";
+    RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
+}
 
 impl Leader<'_> {
     /// Needs feature level 5.
@@ -109,16 +118,23 @@ fn unpack(frame: &[u8], is_wanted: impl Fn(&JobId) -> bool) -> Result<Vec<JobSta
 }
 
 /// The values in a stored payload, if it is a pack. Each may be encrypted.
-pub(crate) fn packed_values(payload: &[u8]) -> impl Iterator<Item = Bytes> {
-    let jobs = unpack(payload, |_| true).unwrap_or_default().into_iter();
-    jobs.flat_map(|job| [job.progress, job.result, job.arguments])
+pub(crate) fn packed_values(payload: &Bytes) -> impl Iterator<Item = Bytes> {
+    let jobs = match PackFrame::new(payload.clone()) {
+        Ok(frame) => frame
+            .entries()
+            .flat_map(|entry| read::decode_job(&entry))
+            .collect(),
+        Err(_) => unpack(payload, |_| true).unwrap_or_default(),
+    };
+    jobs.into_iter()
+        .flat_map(|job| [job.progress, job.result, job.arguments])
         .flatten()
 }
 
 #[cfg(test)]
 mod tests {
     use laneway_core::ids::{MessageId, QueueId};
-    use laneway_core::internal::jobs::{JobEnd, JobRecord, JobState};
+    use laneway_core::internal::jobs::{JobEnd, JobRecord, JobState, PackWriter};
     use laneway_core::time::WallTime;
 
     use super::*;
@@ -168,7 +184,16 @@ mod tests {
             codec::frames(&blob.into()).next().unwrap().unwrap().payload,
             stored[..]
         );
-        assert_eq!(unpack(stored, |_| true).unwrap(), [status]);
-        assert!(packed_values(stored).eq(["r", "a"]));
+        assert_eq!(unpack(stored, |_| true).unwrap(), std::slice::from_ref(&status));
+        assert!(packed_values(&stored[..].into()).eq(["r", "a"]));
+
+        let mut writer = PackWriter::default();
+        store::push_job(&mut writer, status.clone(), &mut Vec::new());
+        let payload = Bytes::from(writer.finish().0);
+        let frame = PackFrame::new(payload.clone()).unwrap();
+        let entry = frame.entries().next().unwrap();
+        assert_eq!(entry.body, &stored[8..]);
+        assert_eq!(read::decode_job(&entry).unwrap(), status);
+        assert!(packed_values(&payload).eq(["r", "a"]));
     }
 }

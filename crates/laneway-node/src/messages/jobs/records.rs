@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
-use laneway_core::internal::jobs::{JobDetails, JobId, JobRef, JobView, JobWait, Located};
+use laneway_core::internal::jobs::{JobDetails, JobId, JobRef, JobState, JobView, JobWait, Located, PackKey};
 use laneway_core::internal::state::value_lane;
 use laneway_core::internal::workflows::{WorkflowCommand, WorkflowRefusal};
 use laneway_raft::FeatureLevel;
@@ -220,8 +220,9 @@ impl ReadJob {
 impl Leader<'_> {
     async fn read_job(&self, id: JobId, is_large: bool) -> Result<Option<JobStatus>, RequestError> {
         let found = self.query(move |tables, now| {
-            let mut found = tables.locate_job(id, now.wall);
-            if let Some(Located::Record(job)) = &mut found {
+            let packs = || tables.packs_with(id.slot(), PackKey::id(id.0), now.wall);
+            let mut found = tables.locate_job(id, now.wall).ok_or_else(packs);
+            if let Ok(Located::Record(job)) = &mut found {
                 job.wait = tables.job_wait(job, now);
                 if !is_large && has_large_result(job) {
                     job.record.result = None;
@@ -230,12 +231,12 @@ impl Leader<'_> {
             found
         });
         Ok(match found.await? {
-            None => None,
-            Some(Located::Record(job)) => {
+            Err(packs) => self.packed_job(packs, id).await?,
+            Ok(Located::Record(job)) => {
                 let jobs = self.with_attempts(vec![*job]).await?;
                 self.with_values(jobs, u64::MAX, true).await?.pop()
             }
-            Some(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], true).await?.remove(&id),
+            Ok(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], true).await?.remove(&id),
         })
     }
 }
@@ -274,11 +275,17 @@ impl AtLeader for HasJob {
     type Answer = bool;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<bool, RequestError> {
-        let found = replicas.own_partition(group)?.look_linear(move |running| {
-            let job = running.machine.messages().locate_job(self.0, running.now().wall);
-            job.is_some()
+        let (partition, Self(id)) = (replicas.own_partition(group)?, self);
+        let packs = partition.look_linear(move |running| {
+            let (tables, now) = (running.machine.messages(), running.now().wall);
+            let packs = || tables.packs_with(id.slot(), PackKey::id(id.0), now);
+            tables.locate_job(id, now).is_none().then(packs)
         });
-        found.await
+        let Some(packs) = packs.await? else {
+            return Ok(true);
+        };
+        let leader = Leader::new(replicas, partition)?;
+        Ok(leader.packed_job(packs, id).await?.is_some())
     }
 }
 
@@ -346,7 +353,14 @@ impl Messages {
             self.read_job(project, id).await?;
             match self.cancel(WorkflowCommand::CancelJob(id)).await? {
                 None => self.read_job(project, id).await.map_err(done_but_unread),
-                Some(WorkflowRefusal::NotFound) => Err(job_not_found()),
+                // The machine does not see the jobs in record packs.
+                Some(WorkflowRefusal::NotFound) => match self.read_job(project, id).await? {
+                    status if status.job.record.end.is_none() => Err(job_not_found()),
+                    status if status.job.state == JobState::Succeeded => {
+                        Err(refused(WorkflowRefusal::Succeeded))
+                    }
+                    status => Ok(status),
+                },
                 Some(refusal) => Err(refused(refusal)),
             }
         })

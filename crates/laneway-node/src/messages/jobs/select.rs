@@ -97,7 +97,11 @@ impl Messages {
         grant: &Grant,
     ) -> Result<Listed<JobStatus>, RequestError> {
         let limit = usize::try_from(grant.bytes() / LISTED_JOB_BYTES).expect("at most SCAN_JOBS_MAX");
-        let (jobs, end) = self.scan_jobs(&selection.filter, only_open, limit).await?;
+        let filter = JobFilter {
+            group: selection.group.clone(),
+            ..selection.filter.clone()
+        };
+        let (jobs, end) = self.scan_jobs(&filter, only_open, limit).await?;
         let jobs = jobs.into_iter().map(|(key, job)| (key, JobStatus::from(job)));
         Ok((
             jobs.filter(|(_, status)| selection.matches(&status.job))

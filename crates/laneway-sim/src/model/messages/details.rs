@@ -3,7 +3,7 @@
 
 use laneway_core::ids::Slot;
 use laneway_core::internal::jobs::{JobEnd, JobId, JobKey, JobRetry, Keep};
-use laneway_core::messages::{Position, Queue};
+use laneway_core::messages::{MessageReply, Position, Queue};
 use laneway_core::time::WallTime;
 
 use super::records::Record;
@@ -12,9 +12,16 @@ use super::{Message, MessageModel};
 impl MessageModel {
     /// When the job with this chosen id was sent, if it still has its record.
     pub(super) fn sent_before(&self, queue: &Queue, slot: Slot, keep: &Keep) -> Option<WallTime> {
+        if let Keep::Repeated(sent) = keep {
+            return Some(*sent);
+        }
         let id = JobId::of_chosen(&queue.project, keep.options()?.spec.chosen_id?);
         let record = self.job(id.in_slot(slot))?;
-        let step_us = if record.is_packed { 1000 } else { 1 };
+        let step_us = if record.is_packed && !record.is_on_disk {
+            1000
+        } else {
+            1
+        };
         Some(WallTime(record.row.sent.0 / step_us * step_us))
     }
 
@@ -45,10 +52,16 @@ impl MessageModel {
         }
     }
 
-    pub(super) fn pack_jobs(&mut self) {
+    pub(super) fn pack_jobs(&mut self, to_disk: bool) {
         for id in std::mem::take(&mut self.choices.packed) {
-            let Record { row, is_packed, .. } = self.record_mut(id);
+            let Record {
+                row,
+                is_packed,
+                is_on_disk,
+                ..
+            } = self.record_mut(id);
             *is_packed = true;
+            *is_on_disk = to_disk;
             let may_change = row.end.is_none_or(|(_, end)| end == JobEnd::DeadLettered);
             if may_change || row.member.is_some() || row.position.is_some() {
                 self.objections
@@ -57,12 +70,20 @@ impl MessageModel {
         }
     }
 
+    /// An entry whose job has expired may have the id of a later job.
+    pub(super) fn delete_packed(&mut self) -> MessageReply {
+        let ids = std::mem::take(&mut self.choices.packed);
+        self.records
+            .retain(|id, record| !(record.is_on_disk && ids.contains(id)));
+        MessageReply::Purged(ids.len() as u64)
+    }
+
     /// Newest first.
-    pub(super) fn listing(&self, project: &str) -> Vec<JobKey> {
+    pub(super) fn listing(&self, project: &str, on_disk: bool) -> Vec<JobKey> {
         let live = self
             .records
             .keys()
-            .filter_map(|id| Some((*id, &self.job(*id)?.row)));
+            .filter_map(|id| Some((*id, &self.job(*id).filter(|it| it.is_on_disk == on_disk)?.row)));
         let own = live.filter(|(_, row)| *row.project == *project);
         let mut keys: Vec<_> = own
             .map(|(id, row)| (row.end.map_or(row.sent, |end| end.0), id))

@@ -1,5 +1,7 @@
 //! Runs the engine and the model side by side.
 
+mod packs;
+
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
@@ -8,7 +10,7 @@ use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{BundleId, Offset, PartitionId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::{JobFilter, JobId, Located, PastAttempts, Signal};
+use laneway_core::internal::jobs::{JobFilter, JobId, Located, PackFrame, PackId, PastAttempts, Signal};
 use laneway_core::internal::state::{
     LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
@@ -36,6 +38,8 @@ pub struct Lockstep {
     values: BTreeMap<Position, Block>,
     /// What a leader has last written to the frame of each dead job.
     attempts: BTreeMap<JobId, PastAttempts>,
+    /// The record packs that [`Self::store_pack`] has written.
+    frames: BTreeMap<PackId, PackFrame>,
 }
 
 impl Lockstep {
@@ -47,6 +51,7 @@ impl Lockstep {
             model: MessageModel::default(),
             values: BTreeMap::new(),
             attempts: BTreeMap::new(),
+            frames: BTreeMap::new(),
         }
     }
 
@@ -83,6 +88,7 @@ impl Lockstep {
             model,
             values: self.values.clone(),
             attempts: self.attempts.clone(),
+            frames: self.frames.clone(),
         })
     }
 
@@ -95,8 +101,12 @@ impl Lockstep {
                 .for_each(|new| self.write_attempts(new.id));
         }
         let arguments = self.arguments_before(command);
-        let outcome = self.machine.apply(Command::Messages(command.clone()));
+        let deleted = self.deleted_by(command);
+        let outcome = self
+            .machine
+            .apply(Command::Messages(self.planned(command.clone())));
         self.model.choices = self.choices(command, &outcome);
+        self.model.choices.packed.extend(deleted);
         self.model.choices.arguments = arguments;
         let reply = self.model.apply(command.clone());
         self.model.release_successors();
@@ -144,6 +154,7 @@ impl Lockstep {
         prepare: Option<BundleId>,
         parts: &[MessagePart],
     ) -> Result<Option<Rejection>, String> {
+        let parts = &self.planned_parts(parts);
         let Err(rejection) = self.check_parts(parts) else {
             self.transact(prepare, parts);
             return self.take_objection().map_or(Ok(None), Err);
@@ -249,12 +260,16 @@ impl Lockstep {
 
     fn choices(&self, command: &MessageCommand, outcome: &Outcome) -> Choices {
         let mut choices = stored_by(outcome);
+        if let MessageCommand::StorePacks(_) = command {
+            choices.packed = self.newly_on_disk();
+        }
         if let MessageCommand::PackJobs(packs) = command {
             let ids = packs.iter().flat_map(|pack| &pack.jobs).map(|(_, id)| *id);
             let is_packed = |id: &JobId| self.machine.messages().stored_job(*id).is_none();
-            choices
-                .packed
-                .extend(ids.filter(|id| self.model.job(*id).is_some()).filter(is_packed));
+            choices.packed.extend(
+                ids.filter(|id| self.model.job(*id).is_some_and(|it| !it.is_on_disk))
+                    .filter(is_packed),
+            );
         }
         if let MessageCommand::Queue {
             queue,
@@ -314,6 +329,10 @@ impl Lockstep {
             },
             Vec::new(),
         );
+        if self.has_frames() {
+            let expected = self.model.listing(&filter.project, true);
+            same("listing of record packs", self.list_on_disk(&filter), expected)?;
+        }
         loop {
             let (page, end) = self
                 .machine
@@ -322,13 +341,16 @@ impl Lockstep {
             listed.extend(page.into_iter().map(|(key, _)| key));
             filter.before = end;
             if end.is_none() {
-                return same("listing", listed, self.model.listing(&filter.project));
+                return same("listing", listed, self.model.listing(&filter.project, false));
             }
         }
     }
 
     fn compare_record(&self, id: JobId) -> Result<(), String> {
         let (tables, expected) = (self.machine.messages(), &self.model.records[&id]);
+        if expected.is_on_disk {
+            return self.compare_on_disk(id);
+        }
         if expected.is_packed {
             let is_found = matches!(
                 tables.locate_job(id, self.model.now.wall),

@@ -28,6 +28,8 @@ pub(super) struct Record {
     pub(super) unswept: Option<QueueId>,
     pub(super) spec: Option<JobSpec>,
     pub(super) is_packed: bool,
+    /// It is in a record pack, where only the leader can see it.
+    pub(super) is_on_disk: bool,
     pub(super) sleep: Sleeper,
 }
 
@@ -60,6 +62,7 @@ impl Record {
             unswept: None,
             spec: None,
             is_packed: false,
+            is_on_disk: false,
             sleep: Sleeper::default(),
         }
     }
@@ -261,7 +264,8 @@ impl MessageModel {
     }
 
     pub(super) fn cancel_job(&mut self, id: JobId) -> Result<WorkflowReply, Rejection> {
-        let Some(JobRecord { end, position, .. }) = self.job(id).map(|record| record.row.clone()) else {
+        let record = self.job(id).filter(|record| !record.is_on_disk);
+        let Some(JobRecord { end, position, .. }) = record.map(|record| record.row.clone()) else {
             return Ok(WorkflowReply::Refused(WorkflowRefusal::NotFound));
         };
         if matches!(end, Some((_, JobEnd::Succeeded))) {
@@ -291,7 +295,7 @@ impl MessageModel {
                     let row = self
                         .view(job)
                         .map(|(_, row)| row)
-                        .filter(|row| row.member.is_none());
+                        .filter(|row| row.member.is_none() && !self.records[&job].is_on_disk);
                     if row
                         .and_then(|row| row.end)
                         .is_some_and(|(ended, _)| is_old(ended))

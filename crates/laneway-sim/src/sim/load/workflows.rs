@@ -414,6 +414,8 @@ impl Run {
         })
         .await?;
         if let JobRef::Chosen(_) = reference {
+            // By then an eager leader may have moved the record to disk.
+            client.pause(0..=600).await;
             let again = self.send_job(client, job, None).await?.sent;
             let filter = JobFilter {
                 project: DEFAULT_PROJECT.to_owned(),

@@ -328,7 +328,7 @@ impl Generator {
             let Some(JobView { record, .. }) = tables.job_view(*id, now) else {
                 let is_packed = tables.locate_job(*id, now).is_some();
                 seen.extend(is_packed.then(|| "job packed".to_owned()));
-                return is_packed;
+                return is_packed || self.pair.find_packed(*id).is_some();
             };
             seen.extend(record.end.map(|(_, end)| format!("job {end:?}")));
             if tables.job_record(*id).is_none() {

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::dormant::index::DormantIndex;
+use super::record_packs::RecordPackIndex;
 use super::tags::TagIndex;
 use crate::ids::{QueueId, Slot};
 use crate::messages::jobs::{JobEnd, JobId, JobKey, JobPack, JobRecord, JobStart, PACKED_JOB_BYTES};
@@ -27,6 +28,7 @@ pub(crate) struct JobIndex {
     pub(super) packs: BTreeMap<Group, BTreeSet<(JobKey, u32)>>,
     pub(super) packed_ids: TagIndex,
     pub(super) expiring_packs: BTreeSet<(WallTime, u32)>,
+    pub(super) record_packs: RecordPackIndex,
     pub(super) dormant: DormantIndex,
     /// The size of all values and packs.
     pub(super) value_bytes: u64,
@@ -161,6 +163,9 @@ impl MessageTables {
         }
         for (number, pack) in &self.packs {
             self.index.jobs.set_pack(*number, pack, true);
+        }
+        for (id, pack) in &self.record_packs {
+            self.index.jobs.set_record_pack(*id, pack, true);
         }
         self.index_dormant()?;
         let mut steps = Vec::new();

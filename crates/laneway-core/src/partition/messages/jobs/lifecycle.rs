@@ -7,7 +7,7 @@ use crate::messages::forms::{receive_op, settle_op};
 use crate::messages::jobs::{JobDetails, JobEnd, JobId, JobOptions, JobRecord, JobStart, Keep, RECORDS_MAX};
 use crate::messages::workflows::Phase;
 use crate::messages::{Delivery, Operation, Position, Rejection, uuid_v7};
-use crate::partition::messages::Engine;
+use crate::partition::messages::{Engine, MessageTables};
 use crate::reply::Effect;
 use crate::time::WallTime;
 
@@ -38,6 +38,13 @@ impl JobEnd {
             | Operation::Intervene(_)
             | Operation::Control(_) => Self::Cancelled,
         }
+    }
+}
+
+impl MessageTables {
+    pub(super) fn chosen_id(&self, queue: QueueId, slot: Slot, keep: &Keep) -> Option<JobId> {
+        let chosen = keep.options()?.spec.chosen_id?;
+        Some(JobId::of_chosen(&self.queues.get(&queue)?.queue.project, chosen).in_slot(slot))
     }
 }
 
@@ -91,14 +98,12 @@ impl Engine<'_> {
         })
     }
 
-    fn chosen_id(&self, queue: QueueId, slot: Slot, keep: &Keep) -> Option<JobId> {
-        let chosen = keep.options()?.spec.chosen_id?;
-        Some(JobId::of_chosen(&self.tables.queues[&queue].queue.project, chosen).in_slot(slot))
-    }
-
     /// When the job with this chosen id was sent, if it still has its record.
     pub(crate) fn sent_before(&self, queue: QueueId, slot: Slot, keep: &Keep) -> Option<WallTime> {
-        let (id, now) = (self.chosen_id(queue, slot, keep)?, self.now.wall);
+        if let Keep::Repeated(sent) = keep {
+            return Some(*sent);
+        }
+        let (id, now) = (self.tables.chosen_id(queue, slot, keep)?, self.now.wall);
         let packed = || self.tables.live_packed(id, now).map(|packed| packed.job.sent());
         self.tables
             .live_record(id, now)
@@ -118,7 +123,7 @@ impl Engine<'_> {
             position: Some(position),
             ..self.new_record(queue, row.sent, seed)
         };
-        let chosen = self.chosen_id(queue, slot, keep);
+        let chosen = self.tables.chosen_id(queue, slot, keep);
         let id = chosen.unwrap_or_else(|| JobId::of(slot, queue, record.message));
         match self.tables.stored_job(id).map(|old| old.member) {
             Some(Some(_)) => return,

@@ -39,7 +39,8 @@ impl JobFilter {
 }
 
 impl MessageTables {
-    /// A packed job may have another name than the filter's, which only its frame can tell.
+    /// Without the jobs in record packs. Only its frame can tell whether a packed job has the filter's name
+    /// and tenant.
     #[doc(hidden)]
     pub fn list_jobs(&self, filter: &JobFilter, limit: usize, now: WallTime) -> Listed<Located> {
         let states = filter.state.as_slice();
@@ -104,6 +105,10 @@ impl MessageTables {
         let record = self.live_record(id, now)?;
         let matches = filter.includes_queue(&record.project, &record.queue_name)
             && filter.name.as_ref().is_none_or(|name| name == record.name())
+            && filter
+                .group
+                .as_deref()
+                .is_none_or(|group| record.tenant() == Some(group))
             && (states.is_empty() || states.contains(&self.job_state(&record, now)));
         let view = matches.then(|| self.job_view(id, now)).flatten()?;
         Some(Located::Record(Box::new(view)))

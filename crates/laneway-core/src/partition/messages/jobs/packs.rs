@@ -1,4 +1,4 @@
-//! Packing finished records, and finding and removing the packed ones.
+//! The packs of feature level 5: making them, and finding and removing their jobs.
 //!
 //! **Invariant.** A pack takes the oldest records of its [`Group`], which ended before the present entry. So
 //! the packs of a group do not overlap, and a listing reads them one after another.
@@ -52,7 +52,7 @@ impl MessageTables {
 
     /// Whether a `Trim` would remove a pack.
     pub fn has_expired_pack(&self, now: WallTime) -> bool {
-        self.expired_pack(now).is_some()
+        self.expired_pack(now).is_some() || self.expired_record_pack(now).is_some()
     }
 
     pub fn packed_jobs(&self) -> usize {

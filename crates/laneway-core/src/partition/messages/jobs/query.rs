@@ -53,6 +53,7 @@ impl MessageTables {
         self.records.get(&id).map(|record| &**record)
     }
 
+    /// It does not look into record packs.
     pub fn locate_job(&self, id: JobId, now: WallTime) -> Option<Located> {
         let packed = || Some(Located::Packed(id, self.live_packed(id, now)?.pack.frame));
         let view = self.job_view(id, now);
@@ -112,7 +113,10 @@ impl MessageTables {
     }
 
     pub fn has_records(&self) -> bool {
-        self.record_count() > 0 || !self.packs.is_empty() || !self.dormant.is_empty()
+        self.record_count() > 0
+            || !self.packs.is_empty()
+            || !self.record_packs.is_empty()
+            || !self.dormant.is_empty()
     }
 }
 
@@ -130,6 +134,7 @@ impl MessageTables {
         records
             .chain(dormant)
             .chain(self.packs.values().map(|pack| (pack.slot, pack.frame)))
+            .chain(self.record_packs.keys().map(|id| (id.slot, id.frame)))
     }
 
     pub(super) fn open_job_at(

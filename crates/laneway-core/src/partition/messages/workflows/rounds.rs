@@ -26,6 +26,9 @@ impl Engine<'_> {
             } else if let Some(number) = self.tables.expired_pack(now) {
                 self.remove_pack(number);
                 budget.min(PACK_JOBS_MAX / 4)
+            } else if let Some(id) = self.tables.expired_record_pack(now) {
+                self.remove_record_pack(id);
+                1
             } else {
                 return;
             };

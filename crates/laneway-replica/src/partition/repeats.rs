@@ -1,0 +1,64 @@
+//! Looks up chosen job ids in record packs while the leader plans a command, because `apply` may not read them.
+//!
+//! Like a lookup of a dedup id, it blocks the actor. The packs' filters spare nearly every new id that read.
+
+use laneway_core::internal::jobs::{PackFrame, PackId};
+use laneway_core::internal::state::{MessagePart, value_lane};
+use laneway_core::messages::MessageCommand;
+use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
+use laneway_storage::payload::PayloadStore;
+
+use super::running::Running;
+use crate::error::{ErrorClass, ErrorCode, RequestError};
+
+/// Reads the frame of a record pack, which stays readable for some seconds after the pack is gone. It blocks.
+pub fn read_pack(payloads: &PayloadStore, id: PackId) -> Result<PackFrame, RequestError> {
+    let unreadable = |error: &dyn std::fmt::Display| {
+        tracing::error!(slot = id.slot.0, frame = id.frame.0, %error, "a pack of job records cannot be read");
+        let message = "the records of finished jobs cannot be read; see the node's log for the corruption";
+        RequestError::of(ErrorClass::Internal, ErrorCode::Internal, message)
+    };
+    let found = payloads.read(value_lane(id.slot), id.frame, id.frame.plus(1), u64::MAX);
+    let Some(stored) = found.map_err(|error| unreadable(&error))?.pop() else {
+        let message = "the records of finished jobs were moved before they could be read; retry";
+        return Err(RequestError::of(
+            ErrorClass::Unavailable,
+            ErrorCode::Retry,
+            message,
+        ));
+    };
+    PackFrame::new(stored.payload).map_err(|error| unreadable(&error))
+}
+
+impl Running {
+    pub(super) fn mark_repeats(
+        &self,
+        command: &mut MessageCommand,
+        now: WallTime,
+    ) -> Result<(), RequestError> {
+        if !self.may_have_record_packs() {
+            return Ok(());
+        }
+        let read = &mut |id| read_pack(self.payloads(), id);
+        self.machine.messages().mark_repeats(command, now, read)
+    }
+
+    pub(super) fn mark_repeats_in(
+        &self,
+        parts: &mut [MessagePart],
+        now: WallTime,
+    ) -> Result<(), RequestError> {
+        let (tables, read) = (self.machine.messages(), &mut |id| read_pack(self.payloads(), id));
+        for part in parts.iter_mut().filter(|_| self.may_have_record_packs()) {
+            tables.mark_repeated_sends(part.queue, &part.send, &mut part.keeps, now, read)?;
+        }
+        Ok(())
+    }
+
+    /// A pack proves the level, also to a node that has yet to learn it.
+    fn may_have_record_packs(&self) -> bool {
+        self.machine.messages().record_packs().len() > 0
+            || self.context.level.allows(FeatureLevel::RELEASE_0_9)
+    }
+}

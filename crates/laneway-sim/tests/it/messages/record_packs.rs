@@ -1,0 +1,89 @@
+//! The generator's use of record packs.
+
+use laneway_core::internal::controls::{ControlItem, ControlOp};
+use laneway_core::internal::jobs::*;
+use laneway_core::messages::*;
+use rand::Rng;
+use rand::seq::IteratorRandom;
+
+use super::generator::Generator;
+
+impl Generator {
+    /// Sometimes packs records or deletes a packed one. Returns the cases that this has covered.
+    pub(super) fn use_record_packs(&mut self) -> Result<Vec<String>, String> {
+        let mut cases = Vec::new();
+        if !self.rng.random_ratio(1, 6) {
+            return Ok(Vec::new());
+        }
+        let machine = &self.pair.machine;
+        let due = machine
+            .messages()
+            .record_packs_due(machine.stamps().wall, PackPolicy::SMALLEST);
+        // Like a client's request, this may come between a plan and its command.
+        if let Some(entries) = self.any_packed_job().filter(|_| self.rng.random_ratio(1, 4)) {
+            self.pair.apply(&MessageCommand::DeletePacked(entries))?;
+            cases.push(", deleted");
+        }
+        for (plan, _) in due {
+            let source = plan.sources.last().copied();
+            cases.push(match (self.pair.store_pack(plan)?, source) {
+                (false, _) => ", refused",
+                (true, Some(PackSource::JobPack { .. })) => ", converted",
+                (true, Some(PackSource::Pack { .. })) => ", merged",
+                (true, _) => "",
+            });
+        }
+        cases.extend(self.repeat_packed_id()?.then_some(", repeated"));
+        Ok(cases
+            .into_iter()
+            .map(|case| format!("job on disk{case}"))
+            .collect())
+    }
+
+    fn any_packed_job(&mut self) -> Option<PackedEntries> {
+        let packed = self.jobs.iter().filter_map(|id| self.pair.find_packed(*id));
+        packed.choose(&mut self.rng)
+    }
+
+    /// Sends a job under a chosen id that a record pack holds, if there is one.
+    fn repeat_packed_id(&mut self) -> Result<bool, String> {
+        let ids = self
+            .slots
+            .iter()
+            .flat_map(|slot| [1, 2, 3].map(|chosen| (*slot, chosen)));
+        let is_packed = |&(slot, chosen): &(_, u128)| {
+            let id = JobId::of_chosen("default", chosen).in_slot(slot);
+            self.pair.find_packed(id).is_some()
+        };
+        let queue = self.pair.machine.messages().queue(self.queues[0]);
+        let Some(((slot, chosen), queue)) = ids.filter(is_packed).choose(&mut self.rng).zip(queue) else {
+            return Ok(false);
+        };
+        let spec = JobSpec {
+            chosen_id: Some(chosen),
+            ..JobSpec::default()
+        };
+        let arguments = Default::default();
+        let keep = Keep::Detailed(5, Box::new(JobOptions { spec, arguments }));
+        let lane = SendLane {
+            slot,
+            group: String::new(),
+            items: vec![SendItem::default()],
+            block: arguments,
+        };
+        let send = SendBatch {
+            version: queue.version,
+            idempotency: None,
+            lanes: vec![lane],
+        };
+        let operation = Operation::Control(ControlOp::SendKept(
+            send,
+            vec![ControlItem::default()],
+            vec![keep],
+        ));
+        let reply = self
+            .pair
+            .apply(&MessageCommand::on(queue.queue_id(), operation))?;
+        Ok(matches!(reply, MessageReply::Sent(sent) if sent[0].duplicate))
+    }
+}
