@@ -1,5 +1,6 @@
 mod details;
 mod dormant;
+mod record_packs;
 mod start;
 
 use super::*;
