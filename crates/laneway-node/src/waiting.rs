@@ -3,12 +3,14 @@
 //! The local replicas publish their readiness to the [`Board`]. A request registers a [`Waiter`], takes a
 //! ticket for a partition with work and claims there, or sleeps until there is one. The board holds state,
 //! not events, so no wake-up can be lost. A [`Probe`] asks the leaders, in case a local replica lags. For a
-//! partition without a local replica, its leader's [`Feed`] publishes.
+//! partition without a local replica, its leader's [`Feed`] publishes. For message queues, the leader wakes
+//! only as many nodes as it has messages for: see [`turns`].
 
 mod board;
 pub(crate) mod context;
 mod feed;
 pub(crate) mod lost;
+mod notices;
 pub(crate) mod parallel;
 mod probe;
 mod proof;
@@ -16,7 +18,9 @@ mod remote;
 mod rounds;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod waiter;
+mod watch;
 pub(crate) mod workers;
 
 use std::collections::BTreeMap;
@@ -28,7 +32,8 @@ use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch::Sender;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -37,9 +42,12 @@ use crate::routing::Router;
 
 pub(crate) use board::Board;
 pub(crate) use feed::{EndedJobs, Feed, ReadyUpdates, Subscribe, SubscribeEnd};
+pub(crate) use notices::Notice;
 pub(crate) use probe::Probe;
-pub(crate) use proof::Prove;
+pub(crate) use proof::{Prove, ProveWatched};
+pub(crate) use turns::REPORT_AFTER;
 pub(crate) use waiter::{Ticket, Waiter};
+pub(crate) use watch::{ROUND_TRIP_MAX, Watch};
 
 /// Catalog changes within this time share one pass over the waiters.
 const CATALOG_PAUSE: Duration = Duration::from_millis(10);
@@ -103,7 +111,10 @@ pub(crate) struct Waiters {
     board: Arc<Board>,
     slots: Semaphore,
     feed: Arc<Feed>,
-    recent: watch::Sender<remote::Recent>,
+    recent: Sender<remote::Recent>,
+    /// Each one starts a renewal of the watch at every peer.
+    snapshots: Sender<Arc<watch::Snapshot>>,
+    queue_added: Notify,
     proof: Mutex<Option<Arc<proof::Proof>>>,
     lost: lost::LostLeases,
     /// When a request last responded without each partition.
@@ -122,7 +133,9 @@ impl Waiters {
             board: Arc::clone(&feed.board),
             slots,
             feed,
-            recent: watch::Sender::default(),
+            recent: Sender::default(),
+            snapshots: Sender::default(),
+            queue_added: Notify::new(),
             proof: Mutex::default(),
             lost: lost::LostLeases::default(),
             late: Mutex::default(),
@@ -134,8 +147,14 @@ impl Waiters {
         runner.spawn(Task::LongPollCatalog, self, Self::watch_catalog);
         if let Some(peers) = &self.router.peers {
             runner.spawn(Task::LongPollProbes, self, Self::follow_remote);
+            runner.spawn(Task::LongPollProbes, self, Self::publish_watched);
+            runner.spawn(Task::LongPollFeed, self, Self::expire_turns);
+            runner.spawn_per_peer(Task::LongPollProbes, peers, self, |waiters, _, peer| async move {
+                waiters.renew_watch(peer).await;
+            });
             runner.spawn_per_peer(Task::LongPollFeed, peers, self, |waiters, _, peer| async move {
-                waiters.feed.send_to(&waiters.router, peer).await;
+                let updates = waiters.feed.send_to(&waiters.router, peer);
+                tokio::join!(updates, waiters.send_notices(peer));
             });
         }
     }

@@ -29,6 +29,19 @@ pub struct ReadyKey {
 pub trait ReadySink: std::fmt::Debug + Send + Sync {
     /// `count` claims for `key` could succeed now.
     fn publish(&self, partition: PartitionId, key: &ReadyKey, count: usize);
+
+    /// Like [`Self::publish`], from the replica that serves the partition.
+    #[doc(hidden)]
+    fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize) {
+        self.publish(partition, key, count);
+    }
+
+    /// The entry that the leader is about to propose will bring work, so a claim could join it.
+    #[doc(hidden)]
+    fn wake_early(&self, partition: PartitionId, key: &ReadyKey) {
+        self.publish(partition, key, 1);
+    }
+
     /// Whether at least `count` long polls of this node wait for `key`.
     fn has_waiters(&self, _key: &ReadyKey, _count: usize) -> bool {
         false

@@ -3,6 +3,7 @@
 use laneway_core::internal::controls::Grant;
 use laneway_core::internal::jobs::{Confirms, Recipient};
 use laneway_raft::FeatureLevel;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::lease::{Counted, GrantedLease, Lease, LeaseBy, LeaseFor};
@@ -10,7 +11,7 @@ use crate::routing::{Route, RouteError, Router, Target};
 use crate::waiting::context::ReceiveContext;
 
 /// The verbs that carry a lease, with what they can say of its worker.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LeaseVerb {
     /// `Lease`, `GrantedLease` and `Dispatch`.
     Plain,

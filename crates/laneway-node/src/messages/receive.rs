@@ -221,6 +221,8 @@ struct Receiver<'a> {
     served: Vec<PartitionId>,
     /// What the queue's dispatcher said last, if it has one.
     outcome: Option<Outcome>,
+    /// Where the next dispatch expects messages. Without it, the dispatcher asks every partition.
+    hint: Option<PartitionId>,
     /// Set in a cluster, for a receive that waits or carries acks: it prefers a short batch to a late one.
     prompt_since: Option<Instant>,
     /// Unset for a part of a batch that is left out if the node has no memory for it now.
@@ -284,6 +286,7 @@ impl<'a> Receiver<'a> {
             batches: Vec::new(),
             served: Vec::new(),
             outcome: None,
+            hint: None,
             prompt_since: is_prompt.then(Instant::now),
             waits_for_memory: true,
         };
@@ -332,6 +335,7 @@ impl<'a> Receiver<'a> {
             batches: Vec::new(),
             served: Vec::new(),
             outcome: None,
+            hint: None,
             prompt_since: None,
             waits_for_memory: true,
         }
@@ -406,9 +410,9 @@ impl<'a> Receiver<'a> {
         {
             (self.lease.version, self.queue) = (row.version, row);
         }
-        let needs_grant = self.queue.needs_grants();
+        let (needs_grant, hint) = (self.queue.needs_grants(), self.hint.take());
         self.take_from(if needs_grant {
-            Source::Dispatcher(wait)
+            Source::Dispatcher(wait, hint)
         } else {
             Source::Partition(target)
         })
@@ -427,7 +431,7 @@ impl<'a> Receiver<'a> {
         };
         let target = match &source {
             Source::Partition(target) => Some(*target),
-            Source::Dispatcher(_) | Source::Granted(_) => None,
+            Source::Dispatcher(..) | Source::Granted(_) => None,
         };
         let batch = Batch {
             owner: self.owner.clone(),

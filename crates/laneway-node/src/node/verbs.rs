@@ -207,6 +207,8 @@ verbs! {
         136, level 6: waiting::lost::HoldsLost => replicas,
         137, level 6: waiting::SubscribeEnd => waiters,
         138, level 6: messages::receive::oldest::ReadAges => replicas,
+        145, level 9: waiting::ProveWatched => waiters,
+        148, level 9: messages::controls::dispatch::DispatchAmong => messages,
         150, level 1: routing::slots::PartitionCount => replicas,
         151, level 1: growth::SplitPartition => replicas,
         152, level 1: growth::Obstacle => growth,
@@ -291,6 +293,8 @@ verbs! {
         141, level 1: cluster::placement::ReadLayout => cluster,
         142, level 1: cluster::placement::ReadNodeReport => cluster,
         143, level 1: cluster::placement::OpenReplica => cluster,
+        146, level 9: waiting::Watch => waiters,
+        147, level 9: waiting::Notice => waiters,
         153, level 1: growth::DiskCheck => growth,
         154, level ANY: messages::deferred::ConfirmDeletion => messages,
         161, level 1: routing::features::PinLevel => router,
@@ -349,6 +353,7 @@ impl GroupVerb for routing::memory::ReplicaOverfull {}
 
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::controls::dispatch::Dispatch {}
+impl GroupVerb for messages::controls::dispatch::DispatchAmong {}
 impl GroupVerb for messages::controls::dispatch::DispatchBy {}
 impl GroupVerb for messages::controls::dispatch::DispatchFor {}
 impl GroupVerb for messages::peek::AdmitPeek {}

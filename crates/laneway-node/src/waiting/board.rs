@@ -12,7 +12,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::Interest;
+use super::watch::POLLS_MAX;
+use super::{Interest, Query};
 
 /// A queue within one partition.
 pub(super) type Place = (QueueId, PartitionId);
@@ -47,7 +48,7 @@ pub(super) struct Entry {
     pub(super) version: u64,
     /// Version at which `count` last rose from zero.
     pub(super) since: u64,
-    /// Set after a failed claim.
+    /// Set after a failed claim, and while a follower waits for its turn.
     pub(super) retry_at: Option<Instant>,
 }
 
@@ -62,6 +63,13 @@ struct WaiterState {
 }
 
 impl Entry {
+    fn set(&mut self, count: usize, version: u64, retry_at: Option<Instant>) {
+        if self.count == 0 {
+            self.since = version;
+        }
+        (self.count, self.version, self.retry_at) = (count, version, retry_at);
+    }
+
     fn is_available(&self) -> bool {
         self.count > self.reserved && self.retry_at.is_none_or(|at| at <= Instant::now())
     }
@@ -70,6 +78,40 @@ impl Entry {
 impl Board {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
+    }
+
+    /// Publishes a message queue's count. Returns how many polls were ready for it.
+    pub(super) fn publish_messages(&self, place: Place, count: usize) -> usize {
+        let mut state = self.lock();
+        let (polls, version) = (state.polls_for(place), state.next_version());
+        let topic = state.topic(&Consumer::Messages);
+        topic.update(place, |entry| entry.set(count, version, None));
+        state.prune(&Consumer::Messages);
+        polls
+    }
+
+    /// Publishes a follower's count, but offers no request its new work before `until` or the next update.
+    /// Returns when to [`Self::recheck`].
+    pub(super) fn publish_held(&self, place: Place, count: usize, until: Instant) -> Option<Instant> {
+        let mut state = self.lock();
+        let version = state.next_version();
+        let topic = state.topic(&Consumer::Messages);
+        let mut held = None;
+        topic.update(place, |entry| {
+            if !entry.is_available() {
+                let earlier = entry.retry_at.filter(|at| Instant::now() < *at);
+                held = Some(earlier.map_or(until, |at| at.min(until)));
+            }
+            entry.set(count, version, held);
+        });
+        held
+    }
+
+    /// Wakes a poll if the place has messages by now.
+    pub(super) fn recheck(&self, place: Place) {
+        if let Some(topic) = self.lock().topics.get_mut(&Consumer::Messages) {
+            topic.update(place, |_| ());
+        }
     }
 
     /// Drops the counts of these sorted partitions.
@@ -92,25 +134,14 @@ impl ReadySink for Board {
         let version = state.next_version();
         state
             .topic(&key.consumer)
-            .update((key.queue, partition), |entry| {
-                if entry.count == 0 {
-                    entry.since = version;
-                }
-                (entry.count, entry.version, entry.retry_at) = (count, version, None);
-            });
+            .update((key.queue, partition), |entry| entry.set(count, version, None));
         state.prune(&key.consumer);
     }
 
     fn has_waiters(&self, key: &ReadyKey, count: usize) -> bool {
-        let queue = Some(key.queue);
-        self.lock().topics.get(&key.consumer).is_some_and(|topic| {
-            topic
-                .sleeping
-                .range((queue, 0)..=(queue, u64::MAX))
-                .take(count)
-                .count()
-                == count
-        })
+        let state = self.lock();
+        let topic = state.topics.get(&key.consumer);
+        topic.is_some_and(|topic| topic.sleepers(key.queue).take(count).count() == count)
     }
 
     fn reset(&self, partition: PartitionId) {
@@ -156,6 +187,22 @@ impl State {
             .flat_map(|(consumer, topic)| topic.watched.keys().map(move |queue| (consumer, *queue)))
     }
 
+    /// Like [`Self::watched`], with the number of requests.
+    pub(super) fn waiter_counts(&self) -> impl Iterator<Item = (Query, usize)> {
+        self.topics.iter().flat_map(|(consumer, topic)| {
+            let counts = topic.watched.iter();
+            counts.map(|(queue, count)| ((consumer.clone(), *queue), *count))
+        })
+    }
+
+    /// The polls of a message queue that sleep, or are leasing at this place.
+    pub(super) fn polls_for(&self, place: Place) -> usize {
+        self.topics.get(&Consumer::Messages).map_or(0, |topic| {
+            let leasing = topic.entries.get(&place).map_or(0, |entry| entry.reserved);
+            leasing + topic.sleepers(place.0).take(POLLS_MAX.into()).count()
+        })
+    }
+
     pub(super) fn sleeping(&self) -> usize {
         self.topics.values().map(|topic| topic.sleeping.len()).sum()
     }
@@ -183,6 +230,11 @@ impl State {
 impl Topic {
     fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.waiters.is_empty()
+    }
+
+    /// Those that wait for this queue alone.
+    fn sleepers(&self, queue: QueueId) -> impl Iterator {
+        self.sleeping.range((Some(queue), 0)..=(Some(queue), u64::MAX))
     }
 
     pub(super) fn add_waiter(&mut self, id: u64, interest: Interest, notify: Arc<Notify>) {

@@ -1,7 +1,7 @@
 //! Forwards readiness and the ends of jobs to subscribed gateways that have no replica of the partition.
 //!
 //! Delivery is best effort. Every renewal of a subscription returns the current state, which repairs a lost
-//! update.
+//! update. From feature level 9 on, message queues use [`Turns`] instead of subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,15 +15,18 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::board::Place;
+use super::turns::{FEW, HOLD_MAX, Turns};
+use super::watch::Links;
 use super::{Board, Probe, Query, Waiters};
 use crate::api::RequestError;
 use crate::routing::{AtLeader, AtNode, Done, Router};
 
 const SUBSCRIPTION_TTL: Duration = Duration::from_secs(3);
-const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first update goes out at once. Those that follow within this time share one call.
-const BATCH_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const BATCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// Bounds the subscriptions to ends to a few MiB. A gateway that is refused polls instead.
 const AWAITED_MAX: usize = 65_536;
@@ -32,6 +35,8 @@ const AWAITED_MAX: usize = 65_536;
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
     pub(super) board: Arc<Board>,
+    pub(super) turns: Mutex<Turns>,
+    pub(super) links: Mutex<Links>,
     state: Mutex<State>,
 }
 
@@ -74,9 +79,8 @@ pub(crate) struct EndedJobs(Vec<(PartitionId, u128)>);
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ReadyUpdates(BTreeMap<(PartitionId, ReadyKey), usize>);
 
-impl ReadySink for Feed {
-    fn publish(&self, partition: PartitionId, key: &ReadyKey, count: usize) {
-        self.board.publish(partition, key, count);
+impl Feed {
+    fn tell_subscribers(&self, partition: PartitionId, key: &ReadyKey, count: usize) {
         let State {
             subscribers,
             outboxes,
@@ -95,6 +99,43 @@ impl ReadySink for Feed {
                 updates.0.insert((partition, key.clone()), count);
                 filled.notify_one();
             }
+        }
+    }
+
+    fn publish_as_follower(&self, place: Place, count: usize) {
+        self.turns.lock().withdraw(place);
+        if !(1..=FEW).contains(&count) || !self.links.lock().gets_turns(place.0) {
+            self.board.publish_messages(place, count);
+        } else if let Some(until) = self.board.publish_held(place, count, Instant::now() + HOLD_MAX) {
+            self.turns.lock().hold(place, until);
+        }
+    }
+}
+
+impl ReadySink for Feed {
+    fn publish(&self, partition: PartitionId, key: &ReadyKey, count: usize) {
+        if key.consumer == Consumer::Messages {
+            self.publish_as_follower((key.queue, partition), count);
+        } else {
+            self.board.publish(partition, key, count);
+        }
+        self.tell_subscribers(partition, key, count);
+    }
+
+    fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize) {
+        if key.consumer != Consumer::Messages {
+            return self.publish(partition, key, count);
+        }
+        let place = (key.queue, partition);
+        let polls = self.board.publish_messages(place, count);
+        self.turns.lock().offer(place, count, polls);
+        self.tell_subscribers(partition, key, count);
+    }
+
+    fn wake_early(&self, partition: PartitionId, key: &ReadyKey) {
+        self.board.publish(partition, key, 1);
+        if key.consumer != Consumer::Messages {
+            self.tell_subscribers(partition, key, 1);
         }
     }
 
@@ -132,6 +173,7 @@ impl ReadySink for Feed {
 
     fn reset(&self, partition: PartitionId) {
         self.board.reset(partition);
+        self.turns.lock().withdraw_all(partition);
     }
 }
 

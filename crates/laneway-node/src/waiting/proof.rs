@@ -11,6 +11,7 @@ use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_replica::Replicas;
 use laneway_replica::partition::Running;
 use laneway_replica::position::At;
+use laneway_replica::ready::{Consumer, ReadyKey};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -38,6 +39,41 @@ pub(crate) struct Finding {
     pub(super) report: At<Report>,
     /// The time until the next lease or delay ends. A poll that outlasts it must find that message.
     pub(super) valid_us: u64,
+}
+
+/// A [`Prove`] of what `node` watches at the leader, and of further queries. The response is `None` if the
+/// leader does not have that version of the watch. Needs feature level 9.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ProveWatched {
+    pub(super) node: u16,
+    pub(super) version: u64,
+    pub(super) further: Vec<Query>,
+}
+
+impl AtLeader<Waiters> for ProveWatched {
+    const WRITES: bool = false;
+    /// With the keys for which the node must wait for its turn.
+    type Answer = Option<(Finding, Vec<ReadyKey>)>;
+
+    async fn run(mut self, waiters: &Waiters, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Some(watched) = waiters.feed.turns.lock().queries(self.node, self.version) else {
+            return Ok(None);
+        };
+        self.further.extend_from_slice(&watched);
+        let finding = Prove(self.further).run(&waiters.replicas, group).await?;
+        let turns = waiters.feed.turns.lock();
+        let mut in_turns: Vec<_> = finding
+            .report
+            .answer
+            .ready
+            .iter()
+            .map(|it| it.0.clone())
+            .collect();
+        in_turns.retain(|key| {
+            key.consumer == Consumer::Messages && turns.will_tell(self.node, (key.queue, group))
+        });
+        Ok(Some((finding, in_turns)))
+    }
 }
 
 impl AtLeader for Prove {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use laneway_replica::ready::ReadySink;
+use laneway_replica::ready::{Consumer, ReadySink};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::probe::PERIOD;
@@ -47,7 +47,7 @@ impl Recent {
         *sequence == next
     }
 
-    fn since(&self, sequence: u64) -> impl Iterator<Item = Query> {
+    pub(super) fn since(&self, sequence: u64) -> impl Iterator<Item = Query> {
         let live = self
             .queries
             .iter()
@@ -59,7 +59,13 @@ impl Recent {
 impl Waiters {
     /// Keeps the board current for `query` in partitions without a replica here. Returns true if it was not.
     pub(crate) fn follow(&self, query: Query) -> bool {
-        self.router.layout().is_some() && self.recent.send_if_modified(|recent| recent.touch(query))
+        let is_of_messages = query.0 == Consumer::Messages;
+        let is_new =
+            self.router.layout().is_some() && self.recent.send_if_modified(|recent| recent.touch(query));
+        if is_new && is_of_messages {
+            self.queue_added.notify_one();
+        }
+        is_new
     }
 
     /// Renews all subscriptions, then adds new ones until the next renewal is due or a leader changes. Runs
@@ -78,6 +84,10 @@ impl Waiters {
                 elections.push(async move { leader.changed().await });
             }
             let (mut queries, mut sequence) = (self.watched(), 0);
+            // Otherwise the end of a long poll would count as a new query.
+            for query in queries.iter().filter(|query| query.0 == Consumer::Messages) {
+                self.follow(query.clone());
+            }
             if !remote.is_empty() && queries.is_empty() && recent.borrow().since(0).next().is_none() {
                 // Nothing keeps these counts current any more.
                 let mut absent = remote.clone();
@@ -89,6 +99,9 @@ impl Waiters {
                     let recent = recent.borrow_and_update();
                     queries.extend(recent.since(sequence));
                     sequence = recent.sequence;
+                }
+                if self.uses_watches() {
+                    queries.retain(|query| query.0 != Consumer::Messages);
                 }
                 queries.sort_unstable();
                 queries.dedup();

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, Slot};
 use laneway_raft::FeatureLevel;
-use laneway_replica::ready::{Consumer, ReadySink};
+use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::probe::{PERIOD, Probe};
-use super::proof::{Finding, Proof, Prove};
+use super::proof::{Finding, Proof, Prove, ProveWatched};
 use super::{Query, Waiters};
 use crate::background::report_request_error;
-use crate::routing::Route;
 use crate::routing::fanout::batched;
 use crate::routing::join::join_all;
+use crate::routing::{Route, RouteError};
 
 /// A slow partition holds up a round for no longer than this.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -107,23 +107,44 @@ impl Waiters {
         findings.into_iter().flatten().collect()
     }
 
+    /// Sends only the queries that the leader does not have from this node's watch. Also returns the keys
+    /// that must wake no poll yet.
+    async fn prove(&self, route: Route, queries: Vec<Query>) -> Result<(Finding, Vec<ReadyKey>), RouteError> {
+        let (router, now) = (&self.router, Instant::now());
+        let leader = router.leader_of(route.partition());
+        if let Some(confirmed) = leader.and_then(|node| self.feed.links.lock().confirmed(node)) {
+            let further = queries.iter().filter(|query| !confirmed.contains(query));
+            let request = ProveWatched {
+                node: router.local.identity().node,
+                version: confirmed.version,
+                further: further.cloned().collect(),
+            };
+            if let Some(finding) = router.at_route_with(self, now, route, request).await? {
+                return Ok(finding);
+            }
+        }
+        Ok((router.at_route_by(now, route, Prove(queries)).await?, Vec::new()))
+    }
+
     async fn probe_one(&self, route: Route, queries: Vec<Query>, proves: bool) -> Option<Finding> {
         let now = Instant::now();
         let finding = if proves {
-            self.router.at_route_by(now, route, Prove(queries)).await
+            self.prove(route, queries).await
         } else {
             let probe = Probe {
                 queries,
                 linearizable: false,
             };
             let report = self.router.at_route_by(now, route, probe).await;
-            report.map(|report| Finding { report, valid_us: 0 })
+            report.map(|report| (Finding { report, valid_us: 0 }, Vec::new()))
         };
-        let finding = finding
+        let (finding, in_turns) = finding
             .inspect_err(|error| report_request_error(error.error().class, error.error()))
             .ok()?;
         for (key, count) in &finding.report.answer.ready {
-            self.board.publish(route.partition(), key, *count);
+            if !in_turns.contains(key) {
+                self.board.publish(route.partition(), key, *count);
+            }
         }
         Some(finding)
     }

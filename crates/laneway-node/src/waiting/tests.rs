@@ -140,3 +140,25 @@ fn single_lanes_take_memory_only_while_someone_waits() {
     drop(waiter);
     assert!(board.lock().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn follower_wakes_a_poll_when_its_turn_or_the_end_of_its_hold_comes() {
+    let (board, place) = (Board::default(), (QueueId(1), PartitionId(0)));
+    let waiter = Waiter::new(&board, Interest::new([place.0], Consumer::Messages));
+    for has_turn in [true, false] {
+        let sleeping = sleep(&waiter);
+        let until = Instant::now() + turns::HOLD_MAX;
+        assert_eq!(board.publish_held(place, 1, until), Some(until));
+        assert_eq!(board.publish_held(place, 2, until + RETRY_PAUSE), Some(until));
+        assert_eq!(board.lock().sleeping(), 1);
+        if has_turn {
+            assert_eq!(board.publish_messages(place, 2), 1);
+        } else {
+            tokio::time::advance(turns::HOLD_MAX).await;
+            board.recheck(place);
+        }
+        assert_eq!(board.lock().sleeping(), 0);
+        assert!(sleeping.now_or_never().is_some());
+        take(&waiter).unwrap().finish(false);
+    }
+}

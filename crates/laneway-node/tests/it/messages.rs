@@ -29,6 +29,8 @@ mod shares;
 #[cfg(test)]
 mod sticky;
 mod tasks;
+#[cfg(test)]
+mod turns;
 
 use laneway_node::Node;
 use laneway_node::messages::*;

@@ -5,6 +5,7 @@
 //! entry.
 
 use laneway_core::command::Command;
+use laneway_core::ids::QueueId;
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, Operation};
 
@@ -101,17 +102,23 @@ impl Running {
                         ..
                     }),
                     _,
-                ) if !self.machine.messages().is_receivable(*queue) => keys.push(messages_key(*queue)),
+                ) if self.may_lease_with_send(*queue) => keys.push(messages_key(*queue)),
                 _ => {}
             }
         }
         let sink = &self.ready.sink;
         for key in keys {
             if sink.has_waiters(&key, 1) && !self.gathering.woken.contains(&key) {
-                sink.publish(self.id, &key, 1);
+                sink.wake_early(self.id, &key);
                 self.gathering.woken.push(key);
             }
         }
+    }
+
+    /// A dispatcher grants only messages that are stored, so its lease cannot join their entry.
+    fn may_lease_with_send(&self, queue: QueueId) -> bool {
+        let tables = self.machine.messages();
+        !tables.is_receivable(queue) && !tables.queue(queue).is_some_and(|row| row.needs_grants())
     }
 
     /// The groups that have nothing to claim until `push` is applied. A wrong guess costs one empty claim.

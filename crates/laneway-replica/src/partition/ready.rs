@@ -234,7 +234,11 @@ impl Running {
                 && raised.contains(&key)
                 && (count <= ANNOUNCE_COUNT_MAX || !self.ready.published.contains(&key))
                 && !self.ready.sink.has_waiters(&key, count);
-            self.ready.sink.publish(self.id, &key, count);
+            if self.driver.is_serving() {
+                self.ready.sink.publish_as_leader(self.id, &key, count);
+            } else {
+                self.ready.sink.publish(self.id, &key, count);
+            }
             if count > 0 {
                 self.ready.published.insert(key);
             } else {

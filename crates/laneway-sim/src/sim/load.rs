@@ -14,6 +14,7 @@ mod quiet;
 mod state;
 mod topics;
 pub(super) mod upgrade;
+mod waking;
 mod workflows;
 
 use std::cell::RefCell;
@@ -199,6 +200,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     }
     if shared.overlap.is_none() {
         quiet::lease_ends(&mut last.broker, &mut first.broker).await?;
+        Box::pin(waking::check_waking(&client)).await?;
     }
     workload::messages::check_progress(&mut last).await?;
     quiet::note_leftovers(&mut last.broker).await?;

@@ -109,7 +109,7 @@ pub(super) struct Machine {
     jobs: RefCell<Option<mpsc::UnboundedSender<Job>>>,
     nodes: u16,
     pub(super) partitions: u16,
-    streams: Streams,
+    pub(super) streams: Streams,
     steps: Steps,
 }
 

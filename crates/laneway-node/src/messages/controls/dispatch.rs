@@ -3,9 +3,10 @@
 //! A dispatcher surveys the partitions, grants each receive a number of messages in one of them, and leases
 //! those. For limits, the leader of the queue's home partition is the only dispatcher, and its fence makes
 //! the partitions reject all others. While that partition is down, the next one stands in. For priorities
-//! alone, each gateway is its own.
+//! alone, each gateway is its own. A receive that knows where to look limits the survey to a [`Scope`].
 
 mod ledger;
+mod scope;
 mod shares;
 mod survey;
 mod urgent;
@@ -28,6 +29,8 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use self::ledger::{Ledger, Verdict, Wanted};
+pub(crate) use self::scope::DispatchAmong;
+use self::scope::Scope;
 pub(crate) use self::survey::{Survey, SurveyNode};
 use self::urgent::Listeners;
 pub(crate) use self::urgent::UrgentSent;
@@ -164,33 +167,43 @@ impl Messages {
         Arc::clone(all.entry(queue).or_insert_with(|| Arc::new(new())))
     }
 
-    /// Leases through the queue's dispatcher, which waits up to `wait` while a limit is reached.
+    /// Leases through the queue's dispatcher, which waits up to `wait` while a limit is reached. `hint` is
+    /// where the receive expects messages.
     pub(in crate::messages) async fn dispatch(
         &self,
         queue: &Queue,
         LeaseRequest { lease, verb }: LeaseRequest,
         wait: Duration,
+        hint: Option<PartitionId>,
     ) -> Result<Dispatched, Error> {
+        let scope = hint.and_then(|hint| self.scope(queue, hint));
         if !queue.limit().is_set() {
-            return self.dispatch_here(lease, wait, verb).await;
+            return self.dispatch_here(lease, wait, verb, scope).await;
         }
         let (router, request) = (&self.router, Dispatch(lease, wait));
         let (partition, deadline) = (
             self.dispatching_partition(queue, &router.slots()),
             router.leader_deadline(),
         );
-        let response = match verb {
-            LeaseVerb::For(worker) => {
+        let response = match (verb, scope) {
+            (verb, Some(scope)) => {
+                // It does not wait for an election, after which the scope would be out of date.
+                let request = DispatchAmong(request, verb, scope.partitions);
+                router
+                    .at_group_with(self, Instant::now(), partition, request)
+                    .await
+            }
+            (LeaseVerb::For(worker), None) => {
                 router
                     .at_group_with(self, deadline, partition, DispatchFor(request, worker))
                     .await
             }
-            LeaseVerb::By(worker) => {
+            (LeaseVerb::By(worker), None) => {
                 router
                     .at_group_with(self, deadline, partition, DispatchBy(request, worker))
                     .await
             }
-            LeaseVerb::Plain => router.at_group_with(self, deadline, partition, request).await,
+            (LeaseVerb::Plain, None) => router.at_group_with(self, deadline, partition, request).await,
         };
         match response.map_err(Error::from) {
             // The dispatcher may have leased messages. Once those are released, the receive can go on. With a
@@ -244,6 +257,7 @@ impl Messages {
         lease: Lease,
         wait: Duration,
         verb: LeaseVerb,
+        scope: Option<Scope>,
     ) -> Result<Dispatched, Error> {
         self.router.catalog_reaches(lease.version.0).await?;
         let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
@@ -253,7 +267,7 @@ impl Messages {
         };
         for _ in 0..ATTEMPTS_MAX {
             let permit = match self
-                .await_grant(&dispatcher, lease.queue, wanted, deadline)
+                .await_grant(&dispatcher, lease.queue, wanted, deadline, scope.clone())
                 .await?
             {
                 Ok((permit, _turn)) => permit,
@@ -293,7 +307,13 @@ impl Messages {
         self.router.catalog_reaches(lease.version.0).await?;
         let dispatcher = self.dispatcher(lease.queue);
         let mut left = lease.receive.messages_max;
-        let first = self.await_grant(&dispatcher, lease.queue, Wanted::up_to(left), Instant::now());
+        let first = self.await_grant(
+            &dispatcher,
+            lease.queue,
+            Wanted::up_to(left),
+            Instant::now(),
+            None,
+        );
         let (mut next, _turn) = match first.await? {
             Ok((permit, turn)) => (Some(permit), turn),
             Err(outcome) => return Ok(Err(outcome)),
@@ -368,6 +388,7 @@ impl Messages {
         id: QueueId,
         wanted: Wanted,
         deadline: Instant,
+        mut scope: Option<Scope>,
     ) -> Result<Result<(Permit, Turn<'a>), Outcome>, Error> {
         dispatcher.poke.notify_one();
         let mut turn = pin!(dispatcher.turn.lock());
@@ -388,12 +409,14 @@ impl Messages {
                 .catalog(|catalog| catalog.queue(id).cloned())
                 .ok_or(Rejection::QueueGone)?;
             let (table, now) = (self.router.slots(), Instant::now());
+            // Outside a scope, the ledger still counts messages that have been settled.
+            let is_recounted = surveys > 0 && scope.as_ref().is_none_or(|scope| scope.recounts);
             let (limit, wait) = match self.decide(dispatcher, &queue, &table, wanted, surveys > 0)? {
                 Ok(permit) => return Ok(Ok((permit, turn))),
                 Err(Some(Verdict::Rate(wait))) => (Wait::Rate, wait.max(PAUSE_MIN)),
-                Err(Some(Verdict::InFlight)) if surveys > 0 => (Wait::MaxInFlight, pause),
+                Err(Some(Verdict::InFlight)) if is_recounted => (Wait::MaxInFlight, pause),
                 Err(Some(Verdict::Empty)) if surveys > 0 => return Ok(Err(Outcome::Empty)),
-                Err(Some(Verdict::Borrow(shares))) if surveys > 0 => {
+                Err(Some(Verdict::Borrow(shares))) if is_recounted => {
                     Box::pin(self.set_shares(dispatcher, id, shares)).await?;
                     self.watch_shares(dispatcher, id);
                     continue;
@@ -407,8 +430,10 @@ impl Messages {
                     return Err(retry("the queue's dispatcher is changing; retry"));
                 }
                 Err(_) => {
+                    scope = scope.filter(|scope| scope.is_valid_for(&queue));
+                    scope.iter_mut().for_each(|scope| scope.recounts = surveys > 0);
                     surveys += 1;
-                    Box::pin(self.survey(dispatcher, &queue, &table)).await?;
+                    Box::pin(self.survey_among(dispatcher, &queue, &table, &mut scope)).await?;
                     self.watch_shares(dispatcher, id);
                     continue;
                 }
@@ -491,7 +516,7 @@ impl AtLeader<Messages> for Dispatch {
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(Box::pin(owner.dispatch_here(self.0, self.1, LeaseVerb::Plain)).await)
+        Ok(Box::pin(owner.dispatch_here(self.0, self.1, LeaseVerb::Plain, None)).await)
     }
 }
 
@@ -506,7 +531,7 @@ impl AtLeader<Messages> for DispatchBy {
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(Dispatch(lease, wait), worker) = self;
-        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::By(worker))).await)
+        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::By(worker), None)).await)
     }
 }
 
@@ -521,6 +546,6 @@ impl AtLeader<Messages> for DispatchFor {
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(Dispatch(lease, wait), worker) = self;
-        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::For(worker))).await)
+        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::For(worker), None)).await)
     }
 }

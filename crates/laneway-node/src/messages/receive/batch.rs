@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use laneway_core::ids::PartitionId;
 use laneway_core::internal::jobs::Confirms;
 
 use crate::messages::controls::dispatch::{Outcome, Permit};
@@ -17,8 +18,8 @@ use crate::routing::{RouteError, Target};
 /// Who leases a batch.
 pub(super) enum Source {
     Partition(Target),
-    /// With how long it may wait for a limit.
-    Dispatcher(Duration),
+    /// With how long it may wait for a limit, and where the receive expects messages.
+    Dispatcher(Duration, Option<PartitionId>),
     /// A grant that this gateway has made as the dispatcher.
     Granted(Box<Permit>),
 }
@@ -59,8 +60,8 @@ impl Batch {
                 let (leased, outcome) = dispatched.map_err(|error| self.failed(error))?;
                 (leased, Some(outcome))
             }
-            Source::Dispatcher(wait) => {
-                let dispatched = Box::pin(self.owner.dispatch(&self.queue, request, wait)).await;
+            Source::Dispatcher(wait, hint) => {
+                let dispatched = Box::pin(self.owner.dispatch(&self.queue, request, wait, hint)).await;
                 let (leased, outcome) = dispatched.map_err(|error| self.failed(error))?;
                 (leased, Some(outcome))
             }

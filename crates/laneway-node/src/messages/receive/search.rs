@@ -99,8 +99,23 @@ impl Receiver<'_> {
     /// Leases where the board shows work. `acked` is a slot in which an ack is on its way.
     pub(super) async fn sweep(&mut self, waits: bool, acked: Option<Slot>) -> Result<(), Error> {
         let (router, waiters) = (&self.owner.router, &self.owner.waiters);
-        if self.uses_board() && waiters.follow(self.query()) {
+        let is_prompt =
+            !self.has_one_slot() && self.lease.replay_key.is_none() && (waits || self.prompt_since.is_some());
+        if (self.uses_board() || is_prompt) && waiters.follow(self.query()) {
             waiters.refresh(self.query(), |id| !router.is_local(id)).await;
+        }
+        if is_prompt {
+            let needs_grants = self.queue.needs_grants();
+            let ack_frees = self.queue.is_fifo() || self.queue.limits_groups();
+            match (&self.ready_partitions()[..], acked) {
+                ([], None) if self.is_catalog_current() => return Ok(()),
+                ([], Some(_)) if needs_grants && !ack_frees => return Ok(()),
+                ([], Some(slot)) if needs_grants => {
+                    return self.dispatch_near(router.partition_of_slot(slot)).await;
+                }
+                (&[(partition, 1)], _) if needs_grants => return self.dispatch_near(partition).await,
+                _ => {}
+            }
         }
         if self.uses_board() && self.is_ordered_by_age() {
             Box::pin(self.take_oldest()).await?;
@@ -111,6 +126,22 @@ impl Receiver<'_> {
             errors.extend(error.filter(|error| error.code != ErrorCode::NoLeader));
         }
         self.take_ready(waits, acked, errors).await
+    }
+
+    /// Whether a partition that this node leads shows that its catalog has missed no deletion of the queue.
+    fn is_catalog_current(&self) -> bool {
+        let replicas = &self.owner.replicas;
+        let led = self.owner.router.partition_ids().find(|id| replicas.leads(*id));
+        let copied = led.and_then(|id| Some(*replicas.partition(id)?.catalog_version.borrow()));
+        copied.is_some_and(|version| version <= replicas.catalog.version().0)
+            && self.owner.find(&QueueRef::from(&*self.queue)).is_ok()
+    }
+
+    /// Asks the dispatcher once, for a lone message or for what an ack may free.
+    async fn dispatch_near(&mut self, partition: PartitionId) -> Result<(), Error> {
+        self.hint = Some(partition);
+        let result = Box::pin(self.take_from_group(partition, Duration::ZERO)).await;
+        result.or_else(|error| (error.code == ErrorCode::NoLeader).then_some(()).ok_or(error))
     }
 
     /// Whether an empty receive is worth repeating after its acks. At a remote leader it can overtake those
@@ -203,9 +234,12 @@ impl Receiver<'_> {
                         permit = dispatcher.waiting.acquire() => (permit.ok(), dispatch::WAIT_MAX.min(deadline - Instant::now())),
                     },
                 };
+                // A throttled receive may wait for longer than a hint is good.
+                self.hint = dispatcher.is_none().then_some(ticket.partition);
                 let result = self.take_from_group(ticket.partition, wait).await;
                 match (&result, self.outcome) {
                     (Ok(()), None | Some(Outcome::Empty)) => ticket.finish(self.has_result()),
+                    (Ok(()), Some(_)) if self.has_message_of(ticket.partition) => ticket.finish(true),
                     // The dispatcher chose the partition, so the ticket's still has its work.
                     (Ok(()), Some(_)) => drop(ticket),
                     (Err(_), _) => ticket.fail(),
@@ -219,12 +253,20 @@ impl Receiver<'_> {
                 () = waiter.changed() => {}
             }
             if let Some(pause) = self.owner.hesitation(&self.queue) {
+                waiters.wake_all_nodes(self.lease.queue);
                 sleep(pause).await;
             }
         }
+        waiters.pass_turn(self.lease.queue);
         // The worker's next receive then finds the board current.
         waiters.follow(self.query());
         Ok(self.proven_empty(&waiter))
+    }
+
+    fn has_message_of(&self, partition: PartitionId) -> bool {
+        let mut messages = self.batches.iter().flat_map(|batch| &batch.messages);
+        let slot = messages.next().map(|it| it.received.receipt.position.lane.slot());
+        slot.is_some_and(|slot| self.owner.router.partition_of_slot(slot) == partition)
     }
 
     fn proven_empty(&self, waiter: &Waiter<'_>) -> BTreeSet<Route> {

@@ -41,7 +41,9 @@ impl TestCluster {
         until(async || {
             let statuses = join_all(self.nodes.iter().flatten().map(Node::status)).await;
             let hosted: usize = statuses.iter().map(|status| status.groups.len() - 1).sum();
-            (hosted == 4 * usize::from(replicas)).then_some(()).ok_or(hosted)
+            (hosted == self.node(0).routing().leaders.len() * usize::from(replicas))
+                .then_some(())
+                .ok_or(hosted)
         })
         .await;
         self.settled(|now| now.groups.iter().all(|group| group.leader == group.target_leader))

@@ -16,6 +16,8 @@ use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
 
+use super::scope::Scope;
+
 /// A partition's response to a survey.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Status {
@@ -205,13 +207,25 @@ impl Ledger {
 
     /// No grant may be made until each question has been passed to [`Self::report`].
     pub(super) fn begin_survey(&mut self, now: Instant) -> Vec<Question> {
+        self.begin(now, |_, _| true)
+    }
+
+    /// Like [`Self::begin_survey`], but a partition outside the scope is asked only if it must be fenced. It
+    /// keeps its messages in flight, and gets no grant.
+    pub(super) fn begin_survey_of(&mut self, scope: &Scope) -> Vec<Question> {
+        self.begin(scope.chosen, |id, share| {
+            scope.partitions.contains(&id) || scope.recounts && share.in_flight > 0
+        })
+    }
+
+    fn begin(&mut self, now: Instant, asks: impl Fn(PartitionId, &Share) -> bool) -> Vec<Question> {
         self.surveyed = Some(now);
-        let questions = self.shares.iter_mut().map(|(&partition, share)| {
+        let questions = self.shares.iter_mut().filter_map(|(&partition, share)| {
             let fences = self.limit.is_set() && (!share.is_fenced || share.lost > 0);
             share.round += u64::from(fences);
             share.top_priority = None;
             share.stamps.clear();
-            Question {
+            (fences || asks(partition, share)).then(|| Question {
                 partition,
                 fence: fences.then_some(FencingToken {
                     round: share.round,
@@ -219,7 +233,7 @@ impl Ledger {
                 }),
                 leased: share.leased,
                 lost: share.lost,
-            }
+            })
         });
         questions.collect()
     }

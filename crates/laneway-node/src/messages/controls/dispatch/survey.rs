@@ -1,4 +1,4 @@
-//! A dispatcher's *survey*: it asks every partition what it holds of the queue.
+//! A dispatcher's *survey*: it asks the partitions what they hold of the queue.
 //!
 //! This can happen for every receive, so one [`SurveyNode`] covers all partitions that a node leads, and
 //! skips the actors of those without messages. A partition that it leaves out gets its own [`Survey`].
@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, FencingToken};
 use laneway_core::messages::Operation;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use super::ledger::{Question, Status};
+use super::scope::Scope;
 use super::{Dispatcher, SURVEY_TIMEOUT};
 use crate::api::RequestError;
 use crate::messages::leader::Leader;
@@ -68,6 +70,36 @@ struct Part {
 }
 
 impl Messages {
+    /// Surveys the scope. If there is none, or it does not suffice, it drops it and surveys all partitions.
+    pub(super) async fn survey_among(
+        &self,
+        dispatcher: &Dispatcher,
+        queue: &Queue,
+        table: &RouteTable,
+        scope: &mut Option<Scope>,
+    ) -> Result<(), Error> {
+        // The partitions that are not asked could show a later dispatcher, which would spend the rate too.
+        let needs_claim = queue.limit().rate.is_some();
+        let may_limit = dispatcher.with_ledger(|ledger| !ledger.misses_partition())
+            && (!needs_claim || self.router.why_unavailable(PartitionId::CATALOG).is_none());
+        if let Some(scope) = scope.as_ref().filter(|_| may_limit) {
+            let questions = dispatcher.with_ledger(|ledger| ledger.begin_survey_of(scope));
+            let asked = self.ask_partitions(dispatcher, queue, table, questions, None);
+            if !needs_claim {
+                asked.await;
+                return Ok(());
+            }
+            let surveyed = dispatcher.with_ledger(|ledger| ledger.surveyed.take());
+            let claim = timeout(NODE_TIMEOUT, self.confirm_claim(dispatcher, queue.queue_id()));
+            if let (_, Ok(Ok(()))) = join(asked, Box::pin(claim)).await {
+                dispatcher.with_ledger(|ledger| ledger.surveyed = surveyed);
+                return Ok(());
+            }
+        }
+        *scope = None;
+        self.survey(dispatcher, queue, table).await.map(drop)
+    }
+
     /// Returns how many partitions responded. The caller has the turn, so the ledger stays the same one.
     pub(super) async fn survey(
         &self,
@@ -85,8 +117,31 @@ impl Messages {
             .with_ledger(|ledger| ledger.top_priority())
             .and(Some(0));
         let questions = dispatcher.with_ledger(|ledger| ledger.begin_survey(Instant::now()));
+        let responses = self
+            .ask_partitions(dispatcher, queue, table, questions, notify_above)
+            .await;
+        // Shares bound what two dispatchers put in flight, but each would spend the whole rate.
+        if has_shares && queue.limit().rate.is_some() && responses < table.routes().len() {
+            let surveyed = dispatcher.with_ledger(|ledger| ledger.surveyed.take());
+            Box::pin(self.confirm_claim(dispatcher, queue.queue_id())).await?;
+            dispatcher.with_ledger(|ledger| ledger.surveyed = surveyed);
+        }
+        Ok(responses)
+    }
+
+    /// Returns how many responded.
+    async fn ask_partitions(
+        &self,
+        dispatcher: &Dispatcher,
+        queue: &Queue,
+        table: &RouteTable,
+        questions: Vec<Question>,
+        notify_above: Option<u8>,
+    ) -> usize {
+        let routes: Vec<_> = table.routes().collect();
         let mut by_leader: BTreeMap<u16, Vec<_>> = BTreeMap::new();
-        for (route, question) in table.routes().zip(questions) {
+        for question in questions {
+            let route = routes[usize::from(question.partition.0)];
             if let Some(node) = self.router.leader_of(route.partition()) {
                 by_leader.entry(node).or_default().push((route, question));
             }
@@ -111,14 +166,7 @@ impl Messages {
             };
             calls.push(self.survey_node(dispatcher, node, request, questions));
         }
-        let responses = join_all(calls).await.into_iter().sum();
-        // Shares bound what two dispatchers put in flight, but each would spend the whole rate.
-        if has_shares && queue.limit().rate.is_some() && responses < table.routes().len() {
-            let surveyed = dispatcher.with_ledger(|ledger| ledger.surveyed.take());
-            Box::pin(self.confirm_claim(dispatcher, queue.queue_id())).await?;
-            dispatcher.with_ledger(|ledger| ledger.surveyed = surveyed);
-        }
-        Ok(responses)
+        join_all(calls).await.into_iter().sum()
     }
 
     /// Returns how many of the node's partitions responded.

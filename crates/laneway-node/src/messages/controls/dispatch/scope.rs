@@ -1,0 +1,91 @@
+//! Limits a survey to the partitions that matter, so that a lone job costs the same in any cluster.
+//!
+//! Priorities need only the partitions whose messages have been waiting, and leaders report those. Limits
+//! need only the partition that gets the grant, because the ledger never counts too few for the others.
+
+use std::collections::BTreeSet;
+
+use laneway_core::ids::{CatalogVersion, PartitionId};
+use laneway_core::internal::controls::Flag;
+use laneway_raft::FeatureLevel;
+use laneway_replica::ready::{Consumer, ReadyKey};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{Dispatch, Dispatched, SURVEY_AGE_MAX};
+use crate::api::RequestError;
+use crate::messages::lease_request::LeaseVerb;
+use crate::messages::{Error, Messages, Queue};
+use crate::routing::AtLeader;
+use crate::waiting::{REPORT_AFTER, ROUND_TRIP_MAX};
+
+// A higher priority is noticed within 100 ms. Its report may wait for an earlier notice, and then the report,
+// the dispatch, the survey and the lease travel.
+const _: () = assert!(
+    REPORT_AFTER.as_millis() + SURVEY_AGE_MAX.as_millis() + 7 * ROUND_TRIP_MAX.as_millis() / 2 <= 100
+);
+
+/// The partitions that a gateway had reason to ask.
+#[derive(Clone, Debug)]
+pub(super) struct Scope {
+    pub(super) partitions: BTreeSet<PartitionId>,
+    /// Of the queue's settings.
+    version: CatalogVersion,
+    pub(super) chosen: Instant,
+    /// Also asks the partitions that may have messages in flight.
+    pub(super) recounts: bool,
+}
+
+impl Scope {
+    pub(super) fn is_valid_for(&self, queue: &Queue) -> bool {
+        self.version == queue.version && self.chosen.elapsed() <= SURVEY_AGE_MAX
+    }
+
+    fn new(partitions: BTreeSet<PartitionId>, version: CatalogVersion) -> Self {
+        Self {
+            partitions,
+            version,
+            chosen: Instant::now(),
+            recounts: false,
+        }
+    }
+}
+
+impl Messages {
+    /// The scope for a receive that expects messages in `hint`. `None` stands for all partitions.
+    pub(super) fn scope(&self, queue: &Queue, hint: PartitionId) -> Option<Scope> {
+        if self.router.peers.is_none() || self.router.feature_level() < FeatureLevel::RELEASE_0_9 {
+            return None;
+        }
+        let key = ReadyKey {
+            consumer: Consumer::Messages,
+            queue: queue.queue_id(),
+        };
+        let ready = self.waiters.ready_partitions(&key).into_iter();
+        let mut partitions: BTreeSet<_> = ready.map(|(id, _)| id).chain([hint]).collect();
+        if queue.has(Flag::Priorities) {
+            partitions.extend(self.waiters.maybe_waiting(key.queue));
+        }
+        Some(Scope::new(partitions, queue.version))
+    }
+}
+
+/// A [`Dispatch`] with its gateway's scope. Needs feature level 9.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DispatchAmong(
+    pub(super) Dispatch,
+    pub(super) LeaseVerb,
+    pub(super) BTreeSet<PartitionId>,
+);
+
+impl AtLeader<Messages> for DispatchAmong {
+    const WRITES: bool = false;
+    const REPEATABLE: bool = false;
+    type Answer = Result<Dispatched, Error>;
+
+    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Self(Dispatch(lease, wait), verb, partitions) = self;
+        let scope = Scope::new(partitions, lease.version);
+        Ok(Box::pin(owner.dispatch_here(lease, wait, verb, Some(scope))).await)
+    }
+}
