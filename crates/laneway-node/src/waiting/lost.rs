@@ -38,8 +38,9 @@ const _: () = assert!(BATCH_MESSAGES_MAX < 1 << INDEX_BITS);
 
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A lease can commit after its loss was reported, so every partition is searched this many times.
-const SEARCHES: u8 = 6;
+/// A lease can commit after its loss was reported, so every partition is searched this many times. That
+/// outlasts a worker's poll of 10 s, which a proxy may keep open after the worker has given it up.
+const SEARCHES: u8 = 24;
 
 /// The search ends after this long even if a partition stays down.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(30);
