@@ -52,6 +52,27 @@ async fn another_node_returns_a_lost_receive_without_using_an_attempt() {
     }
 }
 
+/// A proxy can keep a poll open after its worker has given it up.
+#[tokio::test(start_paused = true)]
+async fn message_returns_that_an_abandoned_poll_takes_near_its_end() {
+    let (first, others) = Broker::start_spread::<2>().await;
+    first.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
+    let report_and_send = async {
+        let report = call(&others[0], &lost(0xab), "POST", "/v1/queues/q/receive", "{}").await;
+        report.expect(200);
+        advance(10_000).await;
+        let late = json!({"messages": [{"body": "a"}]});
+        first.post("/v1/queues/q/messages", &late).await.expect(201);
+    };
+    let headers = own(0xab);
+    let (abandoned, ()) = tokio::join!(receive(&first, &headers, 1), report_and_send);
+
+    let again = receive(&others[0], &own(3), 1).await;
+    assert_eq!(again.len(), 1);
+    assert_eq!(again[0]["messageId"], abandoned[0]["messageId"]);
+    assert_eq!(again[0]["receiveCount"], 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn lost_pop_frees_only_its_own_lanes() {
     let broker = Broker::start().await;
