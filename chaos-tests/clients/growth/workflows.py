@@ -5,7 +5,8 @@ Every workflow has two parallel jobs and a third that waits for them. A result i
 writes for a task that returns a small number. Each part starts its own node. It uses plain HTTP, and needs Linux.
 
 The first half of the items warms the node up. The figures are the growth during the second half, beside the total
-growth, which includes what a node keeps once for each slot and its caches.
+growth, which includes what a node keeps once for each slot and its caches. The acks of each receive stay in the
+account for ten minutes, so with many queues give `--quiet 620` to see what lasts.
 """
 
 import argparse
@@ -70,6 +71,8 @@ class Node:
 
     def metric(self, pattern: str) -> float:
         text = self.call("GET", "/metrics/prometheus").decode()
+        # The node would close it before the next reading.
+        self.connections.open.close()
         return sum(map(float, re.findall(rf"^laneway_(?:{pattern}) (\S+)", text, re.MULTILINE)))
 
     def usage(self, quiet_seconds: int) -> dict[str, float]:

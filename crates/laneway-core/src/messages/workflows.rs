@@ -1,9 +1,12 @@
 //! Commands and rows of workflows. They need feature level 4 unless noted.
 
+mod packed;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::packed::*;
 pub use super::jobs::WorkflowId;
-use super::jobs::{JobId, JobOptions};
+use super::jobs::{JobId, JobOptions, RecordFilter};
 use super::stored_group::StoredPlan;
 use super::{Receipt, ReceiptError};
 use crate::command::Block;
@@ -220,6 +223,18 @@ impl Workflow {
             Some(ended) => ended.plus_seconds(self.plan.keep_seconds.into()),
             None => self.timeout_at(),
         }
+    }
+
+    /// Whether it has ended, and a deletion with this filter selects it.
+    pub fn matches(&self, filter: &RecordFilter, now: WallTime) -> bool {
+        let is_old = |ended: WallTime| ended.plus_seconds(filter.age_seconds.into()) <= now;
+        self.plan.project == filter.project
+            && filter
+                .queue
+                .as_ref()
+                .is_none_or(|queue| self.queues.contains(queue))
+            && self.ended.is_some_and(is_old)
+            && now < self.deadline()
     }
 
     pub fn timeout_at(&self) -> WallTime {

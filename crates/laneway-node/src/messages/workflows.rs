@@ -2,6 +2,8 @@
 
 pub(crate) mod change;
 pub(crate) mod create;
+mod delete;
 pub(crate) mod list;
+mod packed;
 pub(crate) mod read;
 mod tenant;

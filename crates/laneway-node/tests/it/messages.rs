@@ -12,6 +12,8 @@ mod long_polls;
 #[cfg(test)]
 mod oldest;
 #[cfg(test)]
+mod packed_workflows;
+#[cfg(test)]
 mod packs;
 #[cfg(test)]
 mod progress;

@@ -39,6 +39,9 @@ impl Running {
         if let Err(error) = self.mark_repeats(&mut command, draft.stamps.wall) {
             return Plan::Answer(Err(error));
         }
+        if let Some(reply) = self.reply_after_end(&command, draft.stamps.wall).transpose() {
+            return Plan::Answer(reply.map(Reply::Messages));
+        }
         match &mut command {
             MessageCommand::Queue {
                 operation:

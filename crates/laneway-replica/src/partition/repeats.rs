@@ -4,7 +4,7 @@
 
 use laneway_core::internal::jobs::{PackFrame, PackId};
 use laneway_core::internal::state::{MessagePart, value_lane};
-use laneway_core::messages::MessageCommand;
+use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_storage::payload::PayloadStore;
@@ -42,6 +42,20 @@ impl Running {
         }
         let read = &mut |id| read_pack(self.payloads(), id);
         self.machine.messages().mark_repeats(command, now, read)
+    }
+
+    /// The reply to a command for a workflow that has ended, if `apply` might not see that workflow.
+    pub(super) fn reply_after_end(
+        &self,
+        command: &MessageCommand,
+        now: WallTime,
+    ) -> Result<Option<MessageReply>, RequestError> {
+        let (MessageCommand::Workflow(command), true) = (command, self.may_have_record_packs()) else {
+            return Ok(None);
+        };
+        let read = &mut |id| read_pack(self.payloads(), id);
+        let reply = self.machine.messages().reply_after_end(command, now, read)?;
+        Ok(reply.map(MessageReply::Workflow))
     }
 
     pub(super) fn mark_repeats_in(

@@ -11,6 +11,7 @@ mod jobs;
 mod lockstep;
 mod moves;
 mod order;
+mod packed_workflows;
 mod parking;
 mod parts;
 mod records;
@@ -65,6 +66,8 @@ struct MessageModel {
     prepared: BTreeMap<BundleId, Prepared>,
     records: BTreeMap<JobId, Record>,
     workflows: BTreeMap<WorkflowId, Workflow>,
+    /// The entries of workflows in record packs, also the expired ones.
+    packed_workflows: BTreeMap<WorkflowId, Workflow>,
     /// The jobs and workflows whose waiters the current command must wake.
     ended: Vec<u128>,
     choices: Choices,
@@ -81,6 +84,8 @@ struct Choices {
     skipped: Vec<Position>,
     /// The jobs that a command has moved to a pack, or has deleted from one.
     packed: Vec<JobId>,
+    /// The workflows of which it has packed a part, and whether that was their first.
+    packed_workflows: Vec<(WorkflowId, bool)>,
     /// The lanes of a receive that takes only retries. It may be short, and ignores priorities.
     retry_lanes: Option<Vec<laneway_core::ids::LaneId>>,
     is_fair: bool,
@@ -122,7 +127,10 @@ impl MessageModel {
             }
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::PackJobs(_) => self.pack_jobs(false),
-            MessageCommand::StorePacks(_) => self.pack_jobs(true),
+            MessageCommand::StorePacks(_) => {
+                self.pack_workflows();
+                self.pack_jobs(true);
+            }
             MessageCommand::DeletePacked(_) => reply = self.delete_packed(),
             // Nobody can tell a dormant job from another.
             MessageCommand::PackDormant(_) => {}

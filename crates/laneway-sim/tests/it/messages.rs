@@ -179,6 +179,10 @@ fn workflows_match_the_model() {
                 "added true",
                 "tenant paused",
                 "tenant limited",
+                "packed",
+                "packed in parts",
+                "found in a pack",
+                "deleted from a pack",
             ],
         ),
         (

@@ -3,6 +3,7 @@
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{Offset, QueueId, Slot};
 use laneway_core::internal::jobs::*;
+use laneway_core::internal::workflows::*;
 use laneway_core::messages::{MessageCommand, MessageKey, MessageRow};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{Stamps, WallTime};
@@ -104,4 +105,65 @@ fn row_of_a_record_pack_and_a_repeated_id_are_golden() {
         decode(&golden("record-packs-rows-1.bin", &encode(&all))).ok(),
         Some(all)
     );
+}
+
+#[test]
+fn entries_and_source_of_a_packed_workflow_are_golden() {
+    let (id, ended) = (WorkflowId(7), WallTime(20));
+    let step = StepPlan {
+        name: "s".into(),
+        after: Vec::new(),
+        when: When::Succeeded,
+    };
+    let plan = Plan {
+        project: "p".into(),
+        key: Some("k".into()),
+        keep_seconds: 60,
+        timeout_seconds: 90,
+        parks: false,
+        steps: vec![step],
+        group: Some("t".into()),
+    };
+    let workflow = Workflow {
+        plan,
+        created: WallTime(10),
+        state: WorkflowState::Succeeded,
+        ended: Some(ended),
+        steps: vec![(StepState::Succeeded, ended)],
+        queues: vec!["q".into()],
+        jobs: 300,
+    };
+    let packed = PackedWorkflow {
+        workflow,
+        counts: vec![[0, 0, 0, 300, 0, 0, 0]],
+        blocks: vec![vec![0, 299 / BLOCK_JOBS]],
+    };
+    let (mut writer, block) = (PackWriter::default(), [Label::block(id, 1).to_bytes()]);
+    writer.push(&PackEntry::of_workflow(
+        id,
+        &packed.workflow,
+        &encode(&packed),
+        &mut Vec::new(),
+    ));
+    let kind = EntryKind::Member;
+    writer.push(&PackEntry {
+        kind,
+        ..entries(&block)[0]
+    });
+    let frame = writer.finish().0;
+    let stored = golden("packed-workflow-frame-1.bin", &frame);
+    assert_eq!(stored, frame);
+    let stored = PackFrame::new(stored.into()).unwrap();
+    let entries: Vec<_> = stored.entries().collect();
+    assert!(entries[0].is_workflow(id) && entries[1].kind == kind);
+    assert_eq!(decode(entries[0].body).ok(), Some(packed));
+
+    let source = PackSource::Workflow(WorkflowPart {
+        id,
+        ended,
+        skipped: 256,
+        jobs: 44,
+    });
+    let stored = golden("packed-workflow-source-1.bin", &encode(&source));
+    assert_eq!(decode(&stored).ok(), Some(source));
 }

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 104] = [
+const FILES: [&str; 106] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -94,6 +94,8 @@ const FILES: [&str; 104] = [
     "rows-addressee-v1.bin",
     "workflows-entry-1.bin",
     "workflows-rows-1.bin",
+    "packed-workflow-frame-1.bin",
+    "packed-workflow-source-1.bin",
     "delete-records-entry-1.bin",
     "job-details-entry-1.bin",
     "job-details-rows-1.bin",

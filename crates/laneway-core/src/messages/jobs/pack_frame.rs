@@ -58,11 +58,20 @@ impl Label {
 pub enum EntryKind {
     /// A job outside any workflow.
     Job = 0,
+    /// A job of a workflow.
+    Member = 1,
+    Workflow = 2,
 }
 
 impl EntryKind {
+    pub fn is_job(self) -> bool {
+        self != Self::Workflow
+    }
+
     fn of(number: u8) -> Option<Self> {
-        [Self::Job].into_iter().find(|kind| *kind as u8 == number)
+        [Self::Job, Self::Member, Self::Workflow]
+            .into_iter()
+            .find(|kind| *kind as u8 == number)
     }
 }
 

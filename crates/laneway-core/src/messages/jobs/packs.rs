@@ -21,13 +21,17 @@ pub const PACKED_JOB_BYTES: u64 = 48;
 const PACKED_RESULT_BYTES_MAX: u32 = 80 << 10;
 
 impl JobRecord {
-    /// Whether it may move to a pack. A dead letter may be replayed, and a workflow keeps its jobs
-    /// together.
+    /// Whether it may move to a pack. A dead letter may be replayed, and the jobs of a workflow move only
+    /// with it.
     pub(crate) fn may_move_to_disk(&self) -> bool {
         self.end.is_some_and(|(_, end)| end != JobEnd::DeadLettered)
             && self.member.is_none()
             && self.position.is_none()
-            && self.value_bytes[1] <= PACKED_RESULT_BYTES_MAX
+            && !self.has_large_result()
+    }
+
+    pub(crate) fn has_large_result(&self) -> bool {
+        self.value_bytes[1] > PACKED_RESULT_BYTES_MAX
     }
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{JobKey, PackEntry, PackFilter, PackFrame};
 use crate::command::Block;
 use crate::ids::{Offset, QueueId, Slot};
+use crate::messages::workflows::WorkflowPart;
 use crate::time::WallTime;
 
 /// Reading one record reads its whole pack.
@@ -125,6 +126,7 @@ pub enum PackSource {
         frame: Offset,
         remaining: u16,
     },
+    Workflow(WorkflowPart),
 }
 
 /// What the leader is to put into one pack.

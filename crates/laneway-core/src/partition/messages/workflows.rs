@@ -5,6 +5,7 @@
 
 mod commands;
 pub(super) mod index;
+mod packing;
 mod query;
 mod rounds;
 pub(super) mod started;
@@ -19,6 +20,14 @@ impl Engine<'_> {
         self.touch(MessageKey::Workflow(id));
         self.tables.index.set_workflow(id, &workflow, true);
         self.tables.workflows.insert(id, workflow);
+    }
+
+    /// The caller has removed its jobs.
+    fn remove_workflow(&mut self, id: WorkflowId) {
+        if let Some(workflow) = self.tables.workflows.get(&id) {
+            self.tables.index.set_workflow(id, workflow, false);
+            self.remove_row(MessageKey::Workflow(id));
+        }
     }
 
     pub(super) fn edit_workflow(&mut self, id: WorkflowId, edit: impl FnOnce(&mut Workflow)) {

@@ -1,7 +1,7 @@
 //! Deleting finished records in batches. Nothing here reserves memory, so it works on a full node.
 //!
 //! A batch is a range of ids across all partitions, so a cursor stays valid through a split. After the
-//! records in memory come the jobs in record packs, whose cursor names a pack.
+//! records in memory come those in record packs, whose cursor names a pack.
 
 use std::collections::BTreeMap;
 
@@ -42,10 +42,7 @@ impl Messages {
         dry_run: bool,
     ) -> Response<'a, DeletedBatch> {
         Box::pin(async move {
-            if let Some(from) = cursor
-                .and_then(parse_cursor)
-                .filter(|_| filter.kind == RecordKind::Job)
-            {
+            if let Some(from) = cursor.and_then(parse_cursor) {
                 return self.delete_packed(&filter, from, 0, dry_run).await;
             }
             let from = cursor.map_or(Ok(0), |text| u128::from_str_radix(text, 16));
@@ -62,7 +59,7 @@ impl Messages {
             if !dry_run {
                 self.delete_ids(filter.kind, filter.age_seconds, &ids).await?;
             }
-            if next.is_none() && filter.kind == RecordKind::Job {
+            if next.is_none() {
                 let from = PackId::start_of(Slot(0));
                 return self.delete_packed(&filter, from, ids.len(), dry_run).await;
             }

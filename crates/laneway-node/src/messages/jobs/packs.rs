@@ -14,6 +14,7 @@ use laneway_core::internal::state::value_lane;
 use laneway_core::messages::MessageCommand;
 use laneway_storage::codec::{self, DecodeError};
 
+pub(crate) use self::read::decode_job;
 use super::records::{FullJob, JobStatus};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::messages::leader::Leader;
@@ -29,7 +30,7 @@ const MARK: &[u8] = b"pack";
 const PACKS_PER_COMMAND_MAX: usize = 8;
 const COMMANDS_PER_PASS_MAX: usize = 16;
 
-fn moved() -> RequestError {
+pub(crate) fn moved() -> RequestError {
     let message = "a finished job was moved while it was read; retry";
     RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
 }
@@ -122,6 +123,7 @@ pub(crate) fn packed_values(payload: &Bytes) -> impl Iterator<Item = Bytes> {
     let jobs = match PackFrame::new(payload.clone()) {
         Ok(frame) => frame
             .entries()
+            .filter(|entry| entry.kind.is_job())
             .flat_map(|entry| read::decode_job(&entry))
             .collect(),
         Err(_) => unpack(payload, |_| true).unwrap_or_default(),

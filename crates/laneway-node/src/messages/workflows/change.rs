@@ -44,7 +44,17 @@ impl AtLeader for ChangeWorkflow {
             replicas.check_disk()?;
         }
         let leader = Leader::at_version(replicas, group, version).await?;
-        leader.propose(MessageCommand::Workflow(command), blob).await
+        let is_for_job = matches!(command, WorkflowCommand::CancelJob(_));
+        let reply = leader.propose(MessageCommand::Workflow(command), blob).await?;
+        // For a workflow that has ended, the leader may have replied without a log entry.
+        if let MessageReply::Workflow(
+            WorkflowReply::Created { duplicate: true } | WorkflowReply::Cancelled | WorkflowReply::Refused(_),
+        ) = reply
+            && !is_for_job
+        {
+            replicas.own_partition(group)?.read_index().await?;
+        }
+        Ok(reply)
     }
 
     fn take_payload(&mut self) -> Vec<Bytes> {

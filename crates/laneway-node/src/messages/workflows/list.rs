@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::jobs::{JobId, Label, PackQuery, PackScan};
 use laneway_core::internal::workflows::{Workflow, WorkflowId, WorkflowState};
 use laneway_core::partition::MessageTables;
 use laneway_replica::Replicas;
@@ -15,6 +16,7 @@ use crate::api::RequestError;
 use crate::budget;
 use crate::messages::jobs::errors::failed;
 use crate::messages::jobs::records::Response;
+use crate::messages::leader::Leader;
 use crate::messages::{Error, Messages, Page, PageRequest, WallTime, validate};
 use crate::routing::AtLeader;
 
@@ -25,6 +27,9 @@ const STATES: [WorkflowState; 5] = [
     WorkflowState::Failed,
     WorkflowState::Cancelled,
 ];
+
+/// Packed workflows that one page takes from a partition. They are decoded before the page's size is known.
+const PACKED_MAX: usize = 128;
 
 /// A place in the listing, whose order is descending.
 type Key = (WallTime, WorkflowId);
@@ -137,10 +142,24 @@ impl ListWorkflows {
                     break;
                 }
                 last = Some((workflow.created, id));
-                all.extend((workflow.plan.project == self.project).then_some((id, workflow)));
+                let is_listed =
+                    workflow.plan.project == self.project && !tables.is_partly_packed(id, workflow);
+                all.extend(is_listed.then_some((id, workflow)));
             }
         }
         first_page(all, end, self.limit, self.bytes_max)
+    }
+
+    /// The page cannot reach below `end`.
+    fn scan_packs(&self, tables: &MessageTables, end: Option<Key>, now: WallTime) -> PackScan {
+        let (created, id) = self.before.unwrap_or((WallTime(u64::MAX), WorkflowId(0)));
+        let query = PackQuery {
+            project: self.project.clone(),
+            labels: vec![Label::workflows(self.state)],
+            since: end.map_or(WallTime(0), |(created, _)| created),
+            before: (created, JobId(id.0)),
+        };
+        tables.packs_to_list(query, PACKED_MAX.min(self.limit as usize), now)
     }
 }
 
@@ -150,8 +169,24 @@ impl AtLeader for ListWorkflows {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Listed, RequestError> {
         let partition = replicas.own_partition(group)?;
-        let listed =
-            partition.look_linear(move |running| self.scan(running.machine.messages(), running.now().wall));
-        listed.await
+        let Self { limit, bytes_max, .. } = self;
+        let found = partition.look_linear(move |running| {
+            let (tables, now) = (running.machine.messages(), running.now().wall);
+            let (items, end) = self.scan(tables, now);
+            (items, end, self.scan_packs(tables, end, now))
+        });
+        let (items, end, scan) = found.await?;
+        if scan.is_empty() {
+            return Ok((items, end));
+        }
+        let (packed, packed_end) = Leader::new(replicas, partition)?
+            .list_packed_workflows(scan)
+            .await?;
+        let packed = packed
+            .iter()
+            .map(|((_, id), workflow)| (WorkflowId(id.0), workflow));
+        let all = items.iter().map(|it| (it.id, &it.workflow)).chain(packed);
+        let end = end.max(packed_end.map(|(created, id)| (created, WorkflowId(id.0))));
+        Ok(first_page(all.collect(), end, limit, bytes_max))
     }
 }

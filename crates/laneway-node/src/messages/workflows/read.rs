@@ -2,12 +2,15 @@
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobState, JobView};
-use laneway_core::internal::workflows::{StepCounts, Workflow, WorkflowId, WorkflowState};
+use laneway_core::internal::jobs::{JobState, JobView, PackKey, PackView};
+use laneway_core::internal::workflows::{PackedWorkflow, StepCounts, Workflow, WorkflowId, WorkflowState};
+use laneway_core::partition::MessageTables;
+use laneway_core::time::{Stamps, WallTime};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
+use super::packed::StepJobs;
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::jobs::errors::{failed, step_not_found, workflow_not_found};
@@ -142,20 +145,29 @@ impl AtLeader for ReadWorkflow {
         let Self(project, id) = self;
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
-        let status = leader.query(move |tables, now| {
-            let workflow = tables
-                .workflow(id, now.wall)
-                .filter(|it| it.plan.project == project)?;
+        let found = leader.query(move |tables, now| {
+            let workflow = unpacked(tables, id, now.wall)?;
             let steps = (0..=u8::MAX).take(workflow.steps.len());
             let counts = steps.map(|step| tables.step_counts(id, step, now.wall)).collect();
-            Some(WorkflowStatus {
-                id,
-                workflow: workflow.clone(),
-                counts,
-            })
+            Ok((workflow.clone(), counts))
         });
-        status.await
+        let found = match found.await? {
+            Ok(found) => Some(found).filter(|(workflow, _)| workflow.plan.project == project),
+            Err(views) => {
+                let packed = leader.packed_workflow(views, &project, id).await?;
+                packed.map(|it| (it.workflow, it.counts))
+            }
+        };
+        Ok(found.map(|(workflow, counts)| WorkflowStatus { id, workflow, counts }))
     }
+}
+
+/// The workflow if it is wholly in memory, or else the packs that may hold its entry.
+fn unpacked(tables: &MessageTables, id: WorkflowId, now: WallTime) -> Result<&Workflow, Vec<PackView>> {
+    let workflow = tables
+        .workflow(id, now)
+        .filter(|it| !tables.is_partly_packed(id, it));
+    workflow.ok_or_else(|| tables.packs_with(id.slot(), PackKey::id(id.0), now))
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -175,38 +187,72 @@ impl AtLeader for ReadStep {
     type Answer = Option<StepPage<JobStatus>>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let number = |job: &JobView| job.record.member.map(|member| member.number);
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
-        let bytes_max = self.bytes_max;
+        let read = self.clone();
+        // Jobs move only from memory to packs, so reading in this order misses none.
         let found = leader.query(move |tables, now| {
-            let workflow = tables
-                .workflow(self.id, now.wall)
-                .filter(|it| it.plan.project == self.project)?;
-            let step = step_index(workflow, &self.step);
-            let all = step
-                .into_iter()
-                .flat_map(|step| tables.step_jobs(self.id, step, self.from, now.wall));
-            let (mut jobs, mut next) = (Vec::new(), None);
-            for (scanned, mut job) in all.enumerate() {
-                let matches = self.state.is_none_or(|state| state == job.state);
-                if scanned == SCAN_MAX || matches && jobs.len() == self.limit as usize {
-                    next = number(&job);
-                    break;
-                }
-                job.wait = tables.job_wait(&job, now);
-                jobs.extend(matches.then_some(job));
-            }
-            Some((workflow.clone(), jobs, next))
+            let workflow = unpacked(tables, read.id, now.wall).cloned();
+            (workflow, read.scan(tables, now))
         });
-        let Some((workflow, jobs, next)) = found.await? else {
+        let (workflow, (jobs, next)) = found.await?;
+        let numbers: Vec<u32> = jobs.iter().filter_map(number).collect();
+        let jobs = leader.with_values(jobs, self.bytes_max, false).await?;
+        let next = numbers.get(jobs.len()).copied().or(next);
+        let packed = match workflow {
+            Ok(workflow) => {
+                return Ok((workflow.plan.project == self.project).then_some((workflow, jobs, next)));
+            }
+            Err(views) => leader.packed_workflow(views, &self.project, self.id).await?,
+        };
+        let Some(PackedWorkflow { workflow, blocks, .. }) = packed else {
             return Ok(None);
         };
-        let numbers: Vec<u32> = jobs.iter().filter_map(number).collect();
-        let jobs = leader.with_values(jobs, bytes_max, false).await?;
-        let next = numbers.get(jobs.len()).copied().or(next);
-        Ok(Some((workflow, jobs, next)))
+        let Some((step, blocks)) =
+            step_index(&workflow, &self.step).and_then(|at| Some((at, blocks.get(usize::from(at))?)))
+        else {
+            return Ok(Some((workflow, Vec::new(), None)));
+        };
+        let page = StepJobs {
+            id: self.id,
+            step,
+            state: self.state,
+            from: self.from,
+            limit: self.limit as usize,
+            bytes_max: self.bytes_max,
+            jobs: numbers.into_iter().zip(jobs).collect(),
+            next,
+        };
+        let page = leader.add_packed_jobs(page, blocks).await?;
+        Ok(Some((workflow, page.jobs.into_values().collect(), page.next)))
     }
+}
+
+impl ReadStep {
+    /// The step's jobs in memory, and the number from which there may be more.
+    fn scan(&self, tables: &MessageTables, now: Stamps) -> (Vec<JobView>, Option<u32>) {
+        let workflow = tables
+            .workflow(self.id, now.wall)
+            .filter(|it| it.plan.project == self.project);
+        let step = workflow.and_then(|workflow| step_index(workflow, &self.step));
+        let all = step
+            .into_iter()
+            .flat_map(|step| tables.step_jobs(self.id, step, self.from, now.wall));
+        let mut jobs = Vec::new();
+        for (scanned, mut job) in all.enumerate() {
+            let matches = self.state.is_none_or(|state| state == job.state);
+            if scanned == SCAN_MAX || matches && jobs.len() == self.limit as usize {
+                return (jobs, number(&job));
+            }
+            job.wait = tables.job_wait(&job, now);
+            jobs.extend(matches.then_some(job));
+        }
+        (jobs, None)
+    }
+}
+
+fn number(job: &JobView) -> Option<u32> {
+    job.record.member.map(|member| member.number)
 }
 
 /// With the `from` of the next page. An unknown step has no jobs.

@@ -75,6 +75,7 @@ impl MessageModel {
         let ids = std::mem::take(&mut self.choices.packed);
         self.records
             .retain(|id, record| !(record.is_on_disk && ids.contains(id)));
+        self.packed_workflows.retain(|id, _| !ids.contains(&JobId(id.0)));
         MessageReply::Purged(ids.len() as u64)
     }
 

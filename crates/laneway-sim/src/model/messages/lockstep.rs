@@ -1,6 +1,7 @@
 //! Runs the engine and the model side by side.
 
 mod packs;
+mod workflows;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -94,6 +95,9 @@ impl Lockstep {
 
     /// Applies the command to both, and returns the reply that they agree on.
     pub fn apply(&mut self, command: &MessageCommand) -> Result<MessageReply, String> {
+        if let Some(reply) = self.reply_after_end(command)? {
+            return Ok(reply);
+        }
         if let MessageCommand::PackDormant(command) = command {
             command
                 .attempts
@@ -262,6 +266,7 @@ impl Lockstep {
         let mut choices = stored_by(outcome);
         if let MessageCommand::StorePacks(_) = command {
             choices.packed = self.newly_on_disk();
+            choices.packed_workflows = self.parts_taken(command, &choices.packed);
         }
         if let MessageCommand::PackJobs(packs) = command {
             let ids = packs.iter().flat_map(|pack| &pack.jobs).map(|(_, id)| *id);
@@ -317,6 +322,7 @@ impl Lockstep {
             self.compare_record(*id)?;
         }
         self.compare_listing()?;
+        self.compare_packed_workflows()?;
         self.compare_workflows()
     }
 

@@ -63,6 +63,8 @@ impl MessageModel {
         self.records.retain(|id, _| !is_moved(id.slot()));
         child.workflows.retain(|id, _| is_moved(id.slot()));
         self.workflows.retain(|id, _| !is_moved(id.slot()));
+        child.packed_workflows.retain(|id, _| is_moved(id.slot()));
+        self.packed_workflows.retain(|id, _| !is_moved(id.slot()));
         for (kept, moved) in self.redrives.values_mut().zip(child.redrives.values_mut()) {
             kept.pending.retain(|position| !moves(*position));
             moved

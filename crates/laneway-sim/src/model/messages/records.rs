@@ -30,6 +30,8 @@ pub(super) struct Record {
     pub(super) is_packed: bool,
     /// It is in a record pack, where only the leader can see it.
     pub(super) is_on_disk: bool,
+    /// That of its workflow, once it is packed.
+    pub(super) expires: Option<WallTime>,
     pub(super) sleep: Sleeper,
 }
 
@@ -63,6 +65,7 @@ impl Record {
             spec: None,
             is_packed: false,
             is_on_disk: false,
+            expires: None,
             sleep: Sleeper::default(),
         }
     }
@@ -322,7 +325,8 @@ impl MessageModel {
     pub(super) fn job(&self, id: JobId) -> Option<&Record> {
         self.records
             .get(&id)
-            .filter(|Record { row, .. }| match (row.member, row.end) {
+            .filter(|Record { row, expires, .. }| match (row.member, row.end) {
+                _ if expires.is_some() => Some(self.now.wall) < *expires,
                 (Some(member), _) => self.workflow(member.workflow).is_some(),
                 (None, Some((ended, _))) => self.now.wall < ended.plus_seconds(row.keep_seconds.into()),
                 (None, None) => true,

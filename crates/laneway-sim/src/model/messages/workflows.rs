@@ -101,6 +101,10 @@ impl MessageModel {
         if self.workflow(id).is_some() {
             return Ok(WorkflowReply::Created { duplicate: true });
         }
+        if self.packed_workflow(id).is_some() {
+            self.objections
+                .push(format!("the leader has missed that workflow {id} is packed"));
+        }
         if self.workflows.contains_key(&id) {
             return Err(MessageReply::Rejected(Rejection::KeyPending));
         }

@@ -311,7 +311,27 @@ impl Run {
                     .await,
             );
         }
-        self.await_end(client, id, was_cancelled).await
+        let ended = self.await_end(client, id, was_cancelled).await?;
+        self.repeat_key(client, &ended.status).await?;
+        Ok(ended)
+    }
+
+    /// The key of an ended workflow returns it again, also while and after an eager leader packs it.
+    async fn repeat_key(&self, client: &mut Client, first: &WorkflowStatus) -> Checked {
+        client.pause(0..=600).await;
+        let key = first.workflow.plan.key.as_deref().unwrap_or_default();
+        let (again, duplicate) = until("repeating a workflow's key", STEP_MAX, async || {
+            let new = self.request(key, "work", self.tenant.as_deref());
+            client
+                .ask(async |api| api.create_workflow(DEFAULT_PROJECT, new, None).await)
+                .await
+        })
+        .await?;
+        if duplicate && again.workflow == first.workflow {
+            Ok(())
+        } else {
+            Err(format!("the key of {first:?} has returned {again:?}"))
+        }
     }
 
     async fn start_workflow(

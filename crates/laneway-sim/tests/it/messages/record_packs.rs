@@ -24,9 +24,13 @@ impl Generator {
             self.pair.apply(&MessageCommand::DeletePacked(entries))?;
             cases.push(", deleted");
         }
-        for (plan, _) in due {
+        let mut of_workflows = Vec::from_iter(self.delete_packed_workflow()?);
+        for (mut plan, _) in due {
+            let parts = self.shorten_parts(&mut plan);
             let source = plan.sources.last().copied();
-            cases.push(match (self.pair.store_pack(plan)?, source) {
+            let is_stored = self.pair.store_pack(plan)?;
+            of_workflows.extend(parts.into_iter().filter(|_| is_stored));
+            cases.push(match (is_stored, source) {
                 (false, _) => ", refused",
                 (true, Some(PackSource::JobPack { .. })) => ", converted",
                 (true, Some(PackSource::Pack { .. })) => ", merged",
@@ -34,9 +38,11 @@ impl Generator {
             });
         }
         cases.extend(self.repeat_packed_id()?.then_some(", repeated"));
+        of_workflows.extend(self.repeat_packed_workflow()?);
         Ok(cases
             .into_iter()
             .map(|case| format!("job on disk{case}"))
+            .chain(of_workflows.into_iter().map(|case| format!("workflow {case}")))
             .collect())
     }
 

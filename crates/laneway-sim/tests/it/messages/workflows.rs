@@ -281,6 +281,53 @@ impl Generator {
         })
     }
 
+    /// No workflow here is too large for one pack, so this cuts some parts short. Returns the cases covered.
+    pub(super) fn shorten_parts(&mut self, plan: &mut PackPlan) -> Vec<&'static str> {
+        let parts = plan.sources.iter_mut().filter_map(|source| match source {
+            PackSource::Workflow(part) => Some(part),
+            _ => None,
+        });
+        let cases = parts.map(|part| {
+            if part.jobs > 1 && self.rng.random() {
+                part.jobs /= 2;
+            }
+            if part.skipped == 0 {
+                "packed"
+            } else {
+                "packed in parts"
+            }
+        });
+        cases.collect()
+    }
+
+    fn any_packed_workflow(&mut self) -> Option<(WorkflowId, PackedEntries)> {
+        let ids = self
+            .slots
+            .iter()
+            .flat_map(|slot| (0..WORKFLOW_IDS).map(|n| n << 64 | u128::from(slot.0)));
+        let packed = ids.filter_map(|id| Some((WorkflowId(id), self.pair.find_packed(JobId(id))?)));
+        packed.choose(&mut self.rng)
+    }
+
+    pub(super) fn delete_packed_workflow(&mut self) -> Result<Option<&'static str>, String> {
+        let Some((_, entries)) = self.any_packed_workflow().filter(|_| self.rng.random_ratio(1, 5)) else {
+            return Ok(None);
+        };
+        self.pair.apply(&MessageCommand::DeletePacked(entries))?;
+        Ok(Some("deleted from a pack"))
+    }
+
+    pub(super) fn repeat_packed_workflow(&mut self) -> Result<Option<&'static str>, String> {
+        let Some((id, _)) = self.any_packed_workflow() else {
+            return Ok(None);
+        };
+        let (plan, jobs) = (self.plan(id.slot()), self.new_jobs(0, None));
+        let create = WorkflowCommand::Create(Box::new(NewWorkflow { id, plan, jobs }));
+        let command = self.pick(&[create, WorkflowCommand::Cancel(id)]);
+        self.pair.apply(&MessageCommand::Workflow(command))?;
+        Ok(Some("found in a pack"))
+    }
+
     /// Makes every job dormant that can be.
     pub(super) fn pack_dormant(&mut self) -> Result<(), String> {
         let policy = DormantPolicy {

@@ -67,10 +67,7 @@ impl MessageTables {
             }
             RecordKind::Workflow => {
                 let workflows = self.workflows.range(WorkflowId(from)..).map(|(id, workflow)| {
-                    let matches = workflow.plan.project == project
-                        && queue.is_none_or(|queue| workflow.queues.contains(queue))
-                        && is_old_enough(workflow.ended, filter.age_seconds, now)
-                        && now < workflow.deadline();
+                    let matches = workflow.matches(filter, now) && !self.is_partly_packed(*id, workflow);
                     (id.0, matches)
                 });
                 first_matches(workflows, limit)

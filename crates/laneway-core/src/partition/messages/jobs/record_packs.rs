@@ -142,6 +142,7 @@ impl Engine<'_> {
                 let fits = pack.remaining() == remaining && belongs(slot, &pack.project, pack.keep_seconds);
                 fits.then_some((pack.queue, remaining.into()))
             }
+            PackSource::Workflow(part) => self.tables.part_weight(part, plan, self.now.wall),
         }
     }
 
@@ -150,6 +151,7 @@ impl Engine<'_> {
             PackSource::Record((_, id)) => self.remove_record(id),
             PackSource::JobPack { number, .. } => self.remove_pack(number),
             PackSource::Pack { frame, .. } => self.remove_record_pack(PackId { slot, frame }),
+            PackSource::Workflow(part) => self.remove_part(part),
         }
     }
 

@@ -1,5 +1,6 @@
 mod details;
 mod dormant;
+mod packing;
 mod record_packs;
 mod start;
 

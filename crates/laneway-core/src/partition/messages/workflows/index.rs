@@ -8,7 +8,7 @@ use crate::messages::jobs::{JobId, JobRecord};
 use crate::messages::workflows::{Member, Phase, StepCounts, StepState, Workflow, WorkflowId, WorkflowState};
 use crate::partition::messages::MessageTables;
 use crate::partition::messages::index::{Index, set_member};
-use crate::partition::messages::jobs::index::set_entry;
+use crate::partition::messages::jobs::index::{adjust, set_entry};
 use crate::time::WallTime;
 
 /// How a job holds its step open.
@@ -23,6 +23,7 @@ pub(super) const OPEN: RangeInclusive<Pending> = Pending::Held..=Pending::Starte
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Tally {
+    pub(super) jobs: u32,
     /// Without the jobs whose state depends on their message.
     pub(super) counts: StepCounts,
     /// Jobs that fail the step.
@@ -44,6 +45,12 @@ pub(in crate::partition::messages) struct StepIndex {
     pub(super) by_state: BTreeSet<(WorkflowState, WallTime, WorkflowId)>,
     /// Steps with jobs to start, skip or cancel.
     pub(super) unfinished: BTreeSet<(WorkflowId, u8)>,
+    /// For each workflow, the jobs that can still change or are too large for a pack.
+    unpackable_jobs: BTreeMap<WorkflowId, u64>,
+    /// Without the workflows that have timed out, because the warning about those reads their rows.
+    ends: BTreeMap<WorkflowId, WallTime>,
+    /// Those of `ends` that have no unpackable job.
+    pub(super) packable: BTreeSet<(WallTime, WorkflowId)>,
 }
 
 impl StepIndex {
@@ -72,8 +79,15 @@ impl StepIndex {
         if let Some(pending) = pending {
             set_entry(&mut self.pending, (workflow, step, pending, number), id, exists);
         }
+        // Until its dead letter is gone, a job may be replayed.
+        if pending.is_some() || record.end.is_none() || record.position.is_some() || record.has_large_result()
+        {
+            adjust(&mut self.unpackable_jobs, workflow, 1, exists);
+            self.classify_packable(workflow);
+        }
         let tally = self.tallies.entry((workflow, step)).or_default();
         let count = |total: &mut u32| *total = if exists { *total + 1 } else { *total - 1 };
+        count(&mut tally.jobs);
         if let Some(state) = record.known_state() {
             count(&mut tally.counts[state as usize]);
         }
@@ -83,6 +97,20 @@ impl StepIndex {
         if *tally == Tally::default() {
             self.tallies.remove(&(workflow, step));
         }
+    }
+
+    fn classify_packable(&mut self, id: WorkflowId) {
+        match self.ends.get(&id) {
+            Some(&ended) if self.unpackable_jobs.contains_key(&id) => _ = self.packable.remove(&(ended, id)),
+            Some(&ended) => _ = self.packable.insert((ended, id)),
+            None => {}
+        }
+    }
+
+    /// By step and number.
+    pub(super) fn members_of(&self, id: WorkflowId) -> impl Iterator<Item = JobId> + use<'_> {
+        let members = self.members.range((id, 0, 0)..=(id, u8::MAX, u32::MAX));
+        members.map(|(_, job)| *job)
     }
 
     pub(super) fn pending(
@@ -121,6 +149,11 @@ impl Index {
             (workflow.state, workflow.created, id),
             exists,
         );
+        if let Some(ended) = workflow.ended.filter(|_| !workflow.has_timed_out()) {
+            self.steps.packable.remove(&(ended, id));
+            set_entry(&mut self.steps.ends, id, ended, exists);
+            self.steps.classify_packable(id);
+        }
     }
 }
 

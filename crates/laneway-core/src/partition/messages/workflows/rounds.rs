@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::index::{OPEN, Pending};
 use crate::messages::jobs::{JobEnd, JobId, PACK_JOBS_MAX};
 use crate::messages::workflows::{Phase, StepState, WorkflowId};
-use crate::messages::{DeliveryState, MessageKey, Position};
+use crate::messages::{DeliveryState, Position};
 use crate::partition::messages::Engine;
 
 impl Engine<'_> {
@@ -97,19 +97,13 @@ impl Engine<'_> {
 
     /// Times a workflow out, or removes one row of an expired one.
     fn pass_workflow_deadline(&mut self, id: WorkflowId) {
-        let (workflow, index) = (&self.tables.workflows[&id], &mut self.tables.index);
-        if workflow.ended.is_none() {
+        let first_job = self.tables.index.steps.members_of(id).next();
+        if self.tables.workflows[&id].ended.is_none() {
             self.cancel_workflow(id);
-        } else if let Some((_, &job)) = index
-            .steps
-            .members
-            .range((id, 0, 0)..=(id, u8::MAX, u32::MAX))
-            .next()
-        {
+        } else if let Some(job) = first_job {
             self.remove_record(job);
         } else {
-            index.set_workflow(id, workflow, false);
-            self.remove_row(MessageKey::Workflow(id));
+            self.remove_workflow(id);
         }
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, SLOTS, Slot};
 use laneway_core::internal::jobs::{
     EntryKind, JobId, Label, PACK_ENTRIES_MAX, PackId, PackKey, PackQuery, PackView, PackedEntries,
-    RecordFilter,
+    RecordFilter, RecordKind,
 };
 use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_core::time::WallTime;
@@ -78,7 +78,10 @@ fn query_of(filter: &RecordFilter, now: WallTime) -> PackQuery {
     let newest = now.0.saturating_sub(u64::from(filter.age_seconds) * 1_000_000);
     PackQuery {
         project: filter.project.clone(),
-        labels: Vec::from_iter(filter.queue.as_deref().map(Label::queue)),
+        labels: match filter.kind {
+            RecordKind::Job => Vec::from_iter(filter.queue.as_deref().map(Label::queue)),
+            RecordKind::Workflow => vec![Label::workflows(None)],
+        },
         since: WallTime(0),
         before: (WallTime(newest + 1), JobId(0)),
     }
@@ -141,12 +144,13 @@ impl AtLeader for DeleteInPacks {
         let Some((view, query)) = next_from(from).await? else {
             return Ok((0, None));
         };
-        let found = leader.matches_in(view, query, queue).await?;
-        let frame = found.pack.frame.plus(1);
-        let count = if dry_run || found.entries.is_empty() {
-            found.entries.len()
-        } else {
-            leader.delete_entries(found).await?
+        let frame = view.id.frame.plus(1);
+        let count = match filter.kind {
+            RecordKind::Workflow => leader.delete_workflows_in(view, filter.clone(), dry_run).await?,
+            RecordKind::Job => match leader.matches_in(view, query, queue).await? {
+                found if dry_run || found.entries.is_empty() => found.entries.len(),
+                found => leader.delete_entries(found).await?,
+            },
         };
         let next = next_from(PackId { frame, ..from }).await?;
         Ok((count, next.map(|(view, _)| view.id)))
@@ -197,7 +201,7 @@ impl Leader<'_> {
         Err(super::moved())
     }
 
-    async fn delete_entries(&self, entries: PackedEntries) -> Result<usize, RequestError> {
+    pub(crate) async fn delete_entries(&self, entries: PackedEntries) -> Result<usize, RequestError> {
         match self
             .propose(MessageCommand::DeletePacked(entries), Bytes::new())
             .await?

@@ -1,7 +1,7 @@
 //! Reading jobs from record packs, outside the partition's actor.
 
 use laneway_core::internal::jobs::{
-    EntryKind, JobFilter, JobId, Listed, PackEntry, PackId, PackScan, PackView, ReadPack, find_entry,
+    JobFilter, JobId, Listed, PackEntry, PackId, PackScan, PackView, ReadPack, find_entry,
 };
 use laneway_replica::partition::read_pack;
 use laneway_storage::codec;
@@ -11,7 +11,7 @@ use crate::messages::jobs::records::{FullJob, JobStatus};
 use crate::messages::leader::Leader;
 use crate::routing::unreadable;
 
-pub(super) fn decode_job(entry: &PackEntry<'_>) -> Result<JobStatus, RequestError> {
+pub(crate) fn decode_job(entry: &PackEntry<'_>) -> Result<JobStatus, RequestError> {
     let job = codec::decode::<FullJob>(entry.body);
     job.map(Into::into).map_err(|error| unreadable(&error))
 }
@@ -44,7 +44,7 @@ impl Leader<'_> {
         id: JobId,
     ) -> Result<Option<JobStatus>, RequestError> {
         let found = self.find_packed(views, move |_, _, entry| {
-            (entry.kind == EntryKind::Job && entry.id == id.0).then(|| decode_job(entry))
+            (entry.kind.is_job() && entry.id == id.0).then(|| decode_job(entry))
         });
         found.await?.transpose()
     }
@@ -56,6 +56,9 @@ impl Leader<'_> {
         filter: JobFilter,
     ) -> Result<Listed<FullJob>, RequestError> {
         let decode = move |entry: &PackEntry<'_>| {
+            if !entry.kind.is_job() {
+                return Ok(None);
+            }
             let job = decode_job(entry)?.job;
             let is_wanted = |wanted: &Option<String>, text| wanted.is_none() || wanted.as_deref() == text;
             let matches = is_wanted(&filter.queue, Some(&job.record.queue_name))

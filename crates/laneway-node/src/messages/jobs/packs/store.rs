@@ -6,6 +6,7 @@ use laneway_core::ids::Offset;
 use laneway_core::internal::jobs::{
     JobId, JobView, NewRecordPack, PackEntry, PackId, PackPlan, PackPolicy, PackSource, PackView, PackWriter,
 };
+use laneway_core::internal::workflows::PartRecords;
 use laneway_core::messages::MessageCommand;
 use laneway_core::partition::MessageTables;
 use laneway_core::time::WallTime;
@@ -26,6 +27,7 @@ struct Sources {
     /// The live jobs of the packs of level 5, with their frames.
     packed: Vec<(JobId, Offset)>,
     packs: Vec<PackView>,
+    workflows: Vec<PartRecords>,
 }
 
 impl Sources {
@@ -45,6 +47,7 @@ impl Sources {
                 PackSource::Pack { frame, .. } => {
                     all.packs.push(tables.pack_view(PackId { slot, frame }, now)?)
                 }
+                PackSource::Workflow(part) => all.workflows.push(tables.part_records(part, now)?),
             }
         }
         Some(all)
@@ -129,6 +132,7 @@ impl Leader<'_> {
         for status in unpacked.into_values().chain(records) {
             push_job(&mut writer, status, &mut labels);
         }
+        self.write_workflows(sources.workflows, &mut writer).await?;
         Ok(writer)
     }
 }

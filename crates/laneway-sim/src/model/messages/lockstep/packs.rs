@@ -21,6 +21,7 @@ impl Lockstep {
         for source in &plan.sources {
             match *source {
                 PackSource::Record((_, id)) => ids.push(id),
+                PackSource::Workflow(part) => self.write_part(part, &mut writer)?,
                 PackSource::JobPack { number, .. } => {
                     let jobs = tables.job_pack(number).into_iter().flat_map(|pack| &pack.jobs);
                     ids.extend(jobs.map(|job| job.id));
@@ -97,7 +98,7 @@ impl Lockstep {
         !self.frames.is_empty()
     }
 
-    fn read(&self, id: PackId) -> Result<PackFrame, Infallible> {
+    pub(super) fn read(&self, id: PackId) -> Result<PackFrame, Infallible> {
         Ok(self.frames[&id].clone())
     }
 
@@ -144,7 +145,9 @@ impl Lockstep {
                 .machine
                 .messages()
                 .packs_to_list(query.clone(), 2, self.model.now.wall);
-            let Ok((page, end)) = scan.list(&mut |id| self.read(id), |_| Ok(Some(())));
+            let Ok((page, end)) = scan.list(&mut |id| self.read(id), |entry| {
+                Ok(entry.kind.is_job().then_some(()))
+            });
             listed.extend(page.into_iter().map(|(key, ())| key));
             let Some(end) = end else { return listed };
             query.before = end;

@@ -4,6 +4,8 @@
 //! together with all other slots, so that they share a log entry, and each time merges them with its smallest
 //! packs.
 
+mod workflows;
+
 use std::collections::BTreeMap;
 
 use super::{MergeKey, merge_key};
@@ -102,6 +104,7 @@ impl MessageTables {
     pub fn record_packs_due(&self, now: WallTime, policy: PackPolicy) -> Vec<(PackPlan, u64)> {
         let mut plans = Plans::default();
         self.plan_records(now, policy, &mut plans);
+        self.plan_workflows(now, policy, &mut plans);
         self.plan_merges(now, &mut plans);
         self.plan_conversions(&mut plans);
         plans.all

@@ -5,7 +5,7 @@
 
 use crate::ids::QueueId;
 use crate::messages::controls::ControlOp;
-use crate::messages::jobs::{EntryKind, JobId, Keep, PackKey, ReadPack, find_entry};
+use crate::messages::jobs::{JobId, Keep, PackKey, ReadPack, find_entry};
 use crate::messages::{MessageCommand, Operation, SendBatch};
 use crate::partition::messages::MessageTables;
 use crate::state::MessagePart;
@@ -87,14 +87,15 @@ impl MessageTables {
         read: ReadPack<'_, E>,
     ) -> Result<Option<WallTime>, E> {
         if let Some(record) = self.live_record(id, now) {
-            return Ok(record.may_move_to_disk().then_some(record.sent));
+            let may_be_packed = record.may_move_to_disk() || record.member.is_some();
+            return Ok(may_be_packed.then_some(record.sent));
         }
         if let Some(packed) = self.live_packed(id, now) {
             return Ok(Some(packed.job.sent()));
         }
         let views = self.packs_with(id.slot(), PackKey::id(id.0), now);
         find_entry(&views, read, |_, _, entry| {
-            (entry.kind == EntryKind::Job && entry.id == id.0).then_some(entry.sent)
+            (entry.kind.is_job() && entry.id == id.0).then_some(entry.sent)
         })
     }
 }

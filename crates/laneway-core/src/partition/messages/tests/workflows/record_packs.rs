@@ -69,7 +69,7 @@ impl Driver {
                     view.entries(&frames[&view.id])
                         .for_each(|(_, entry)| writer.push(&entry));
                 }
-                PackSource::JobPack { .. } => unreachable!("these tests make none"),
+                PackSource::JobPack { .. } | PackSource::Workflow(_) => unreachable!("these tests make none"),
             }
         }
         let (frame, summary) = writer.finish();
