@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
 
-use crate::broker::{Broker, eventually};
-use crate::http::Http;
+use crate::broker::{Broker, eventually, occurrences};
+use crate::http::{Http, items};
 use crate::site::Site;
 
 fn site(nodes: &[u16], replicas: u16) -> Site {
@@ -93,6 +93,48 @@ async fn only_an_intact_backup_is_restored_and_only_into_an_empty_directory() {
     broker.kill();
     let broker = site.start(1);
     assert_eq!(payloads(&ready(&broker).await).await, ["before", "new"]);
+}
+
+#[tokio::test]
+async fn packed_jobs_are_restored() {
+    const ID: &str = "00000000-0000-4000-8000-000000000007";
+    let site = site(&[1], 0);
+    let broker = site.start(1);
+    let http = ready(&broker).await;
+    http.until(201, "", r#"POST /v1/queues {"name":"q","fairGroups":true}"#)
+        .await;
+    // The jobs of one tenant share a slot, so they are enough for a pack.
+    let job = json!({"body": "{}", "attributes": {"job": "task"}, "groupId": "acme", "keep": "1d"});
+    let mut jobs = vec![job; 70];
+    jobs[0]["jobId"] = ID.into();
+    let send = |jobs: &[Value]| format!("POST /v1/queues/q/messages {}", json!({"messages": jobs}));
+    http.expect(200, &send(&jobs)).await;
+    let receive = r#"POST /v1/queues/q/receive {"maxMessages":100}"#;
+    let received = http.until(200, "receipt", receive).await;
+    let ack = |message: &Value| json!({"receipt": message["receipt"], "result": "done"});
+    let acks = json!({"receipts": Value::from_iter(items(&received["messages"]).iter().map(ack))});
+    http.expect(200, &format!("POST /v1/queues/q/ack {acks}")).await;
+    let list = "GET /v1/jobs?groupId=acme&name=task&state=succeeded&limit=100";
+    let before = http.expect(200, list).await;
+    assert_eq!(items(&before["jobs"]).len(), 70);
+    // No route shows a pack, but its frame starts with a mark.
+    eventually(|| (occurrences(&site.path("1/wal"), "recs") > 0).then_some(()));
+    site.run(&format!("ctl --url {} backup create backup", broker.url), 0, "");
+    broker.kill();
+    fs::remove_dir_all(site.path("1")).unwrap();
+
+    site.run("restore backup --config 1.toml", 0, "Restored");
+    let broker = site.start(1);
+    let http = ready(&broker).await;
+    assert_eq!(http.until(200, "", list).await, before);
+    assert_eq!(
+        http.expect(200, &format!("GET /v1/jobs/{ID}")).await["result"],
+        "done"
+    );
+    assert_eq!(
+        http.expect(200, &send(&jobs[..1])).await["messages"][0]["duplicate"],
+        true
+    );
 }
 
 #[tokio::test]

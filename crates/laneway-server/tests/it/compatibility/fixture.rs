@@ -23,7 +23,7 @@ const PEER_PORT: u16 = 23632;
 pub(super) struct Fixture<'a> {
     pub(super) admin: Http,
     pub(super) host: String,
-    dir: &'a Path,
+    pub(super) dir: &'a Path,
     receiver: &'a TcpListener,
     _broker: Broker,
 }
