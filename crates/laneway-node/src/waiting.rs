@@ -14,6 +14,7 @@ mod notices;
 pub(crate) mod parallel;
 mod probe;
 mod proof;
+mod protocol;
 mod remote;
 mod rounds;
 #[cfg(test)]
@@ -42,12 +43,12 @@ use crate::routing::Router;
 
 pub(crate) use board::Board;
 pub(crate) use feed::{EndedJobs, Feed, ReadyUpdates, Subscribe, SubscribeEnd};
-pub(crate) use notices::Notice;
 pub(crate) use probe::Probe;
 pub(crate) use proof::{Prove, ProveWatched};
+pub(crate) use protocol::{Notice, Watch};
 pub(crate) use turns::REPORT_AFTER;
 pub(crate) use waiter::{Ticket, Waiter};
-pub(crate) use watch::{ROUND_TRIP_MAX, Watch};
+pub(crate) use watch::ROUND_TRIP_MAX;
 
 /// Catalog changes within this time share one pass over the waiters.
 const CATALOG_PAUSE: Duration = Duration::from_millis(10);

@@ -12,8 +12,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::watch::POLLS_MAX;
 use super::{Interest, Query};
+
+/// More polls count as this many, so that their coming and going changes nothing.
+pub(super) const POLLS_MAX: u8 = 64;
 
 /// A queue within one partition.
 pub(super) type Place = (QueueId, PartitionId);

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::board::Place;
+use super::protocol::SEND_TIMEOUT;
 use super::turns::{FEW, HOLD_MAX, Turns};
 use super::watch::Links;
 use super::{Board, Probe, Query, Waiters};
@@ -23,7 +24,6 @@ use crate::api::RequestError;
 use crate::routing::{AtLeader, AtNode, Done, Router};
 
 const SUBSCRIPTION_TTL: Duration = Duration::from_secs(3);
-pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first update goes out at once. Those that follow within this time share one call.
 pub(super) const BATCH_PAUSE: Duration = Duration::from_millis(10);

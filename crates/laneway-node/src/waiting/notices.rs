@@ -4,25 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::QueueId;
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::Waiters;
 use super::board::Place;
-use super::feed::{BATCH_PAUSE, SEND_TIMEOUT};
+use super::feed::BATCH_PAUSE;
+use super::protocol::{Notice, SEND_TIMEOUT};
 use crate::routing::{AtNode, Connection};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-/// What a leader tells a node that watches message queues. The response says how many polls were ready for
-/// each count. Needs feature level 9.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Notice {
-    /// Ready messages, for which the node may wake its polls.
-    pub(super) counts: Vec<(Place, usize)>,
-    /// Where messages have been waiting, so that a dispatcher must ask for their priority.
-    pub(super) reports: Vec<Place>,
-}
 
 impl AtNode for Notice {
     const CONNECTION: Connection = Connection::Control;

@@ -21,8 +21,7 @@ use tokio::time::Instant;
 
 use super::Query;
 use super::board::Place;
-use super::notices::Notice;
-use super::watch::{Demand, Listing, Watch};
+use super::protocol::{Demand, Listing, Notice, Watch};
 
 /// Up to this many messages, a follower waits for its turn. Of more it learns from its log, without a notice.
 pub(super) const FEW: usize = 8;

@@ -1,7 +1,7 @@
 //! Keeps every other node informed of what this gateway's requests wait for. Needs feature level 9.
 //!
 //! A watch is for a node, not for a partition, so it outlasts elections. Each renewal sends only the changes,
-//! and returns the leader's current state, which repairs a lost [`Notice`].
+//! and returns the leader's current state, which repairs a lost notice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,19 +11,14 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::Flag;
 use laneway_raft::FeatureLevel;
 use laneway_replica::ready::Consumer;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::board::Place;
-use super::feed::SEND_TIMEOUT;
-use super::notices::Notice;
+use super::board::{POLLS_MAX, Place};
 use super::probe::PERIOD;
+use super::protocol::{Demand, Listing, SEND_TIMEOUT, Watch};
 use super::workers::Source;
 use super::{Query, Waiters};
 use crate::routing::AtNode;
-
-/// More polls count as this many, so that their coming and going changes nothing.
-pub(super) const POLLS_MAX: u8 = 64;
 
 /// Queues that are added within this time share one renewal.
 const ADD_PAUSE: Duration = Duration::from_millis(5);
@@ -34,41 +29,11 @@ pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
 /// Bounds how far one distant node delays the widening of offers.
 const ROUND_TRIP_CAP: Duration = Duration::from_millis(100);
 
-/// What a node wants of a message queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Demand {
-    pub(super) polls: u8,
-    pub(super) has_priorities: bool,
-}
-
 /// What this node watches at one moment.
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     demands: BTreeMap<Query, Demand>,
     replicas: Vec<PartitionId>,
-}
-
-/// Starts, changes or renews a node's watch. The response is `None` if the peer does not have `base`.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Watch {
-    /// `None` starts from nothing.
-    pub(super) base: Option<u64>,
-    /// A random name for the set of queries after these changes.
-    pub(super) version: u64,
-    /// `None` removes the query.
-    pub(super) changes: Vec<(Query, Option<Demand>)>,
-    /// The partitions whose counts the node learns from its own log. Sorted.
-    pub(super) replicas: Vec<PartitionId>,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Listing {
-    /// The open and the reported offers of the watched queues.
-    pub(super) notice: Notice,
-    /// The partitions that it covers. Sorted.
-    pub(super) led: Vec<PartitionId>,
-    /// A notice to the watching node is overdue.
-    pub(super) is_behind: bool,
 }
 
 impl AtNode for Watch {

@@ -1,4 +1,5 @@
-//! Looks up chosen job ids in record packs while the leader plans a command, because `apply` may not read them.
+//! Looks up chosen job ids in record packs while the leader plans a command, because `apply` may not read
+//! them.
 //!
 //! Like a lookup of a dedup id, it blocks the actor. The packs' filters spare nearly every new id that read.
 

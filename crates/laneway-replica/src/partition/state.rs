@@ -158,7 +158,8 @@ impl Running {
         }))
     }
 
-    /// Marks the sends whose dedup id or job id is stored. Returns false if they must wait for an entry or transaction.
+    /// Marks the sends whose dedup id or job id is stored. Returns false if they must wait for an entry or
+    /// transaction.
     ///
     /// It adds nothing to the overlay, because the rest of the transaction may still be rejected.
     fn plan_sends(

@@ -8,7 +8,8 @@ use super::{
 };
 use crate::time::WallTime;
 
-/// A page reads the frames that reach across its start, one for each of its entries, and at most this many more.
+/// A page reads the frames that reach across its start, one for each of its entries, and at most this many
+/// more.
 const SPARE_FRAMES_MAX: usize = 64;
 
 pub type ReadPack<'a, E> = &'a mut dyn FnMut(PackId) -> Result<PackFrame, E>;

@@ -13,8 +13,8 @@ impl Fixture<'_> {
         self.admin.expect(200, &format!("GET /v1/jobs/{id}")).await
     }
 
-    /// From level 9, the finished jobs of the old release move to record packs. No route shows one, but its frame
-    /// starts with a mark.
+    /// From level 9, the finished jobs of the old release move to record packs. No route shows one, but its
+    /// frame starts with a mark.
     async fn await_record_packs(&self) {
         let features = self.admin.expect(200, "GET /api/v1/cluster/features").await;
         if features["level"] != 8 {

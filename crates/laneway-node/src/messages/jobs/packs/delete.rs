@@ -1,7 +1,7 @@
 //! Deleting the jobs in record packs. Needs feature level 9.
 //!
-//! A deletion by filter visits the packs in the order of their slots and frames, and so reads each once. A merge
-//! moves jobs only to a later frame of their slot, so it hides none.
+//! A deletion by filter visits the packs in the order of their slots and frames, and so reads each once. A
+//! merge moves jobs only to a later frame of their slot, so it hides none.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Record packs. A test without a node lets the lockstep play the leader, which writes and searches the frames.
-//! The model never sees a frame, so it checks what that leader finds.
+//! Record packs. A test without a node lets the lockstep play the leader, which writes and searches the
+//! frames. The model never sees a frame, so it checks what that leader finds.
 
 use std::convert::Infallible;
 

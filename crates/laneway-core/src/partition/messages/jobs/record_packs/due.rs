@@ -1,8 +1,8 @@
 //! Chooses the records to pack and the packs to merge.
 //!
-//! A busy slot gets a small pack every few seconds, and those are merged once. A quiet one gets its few records
-//! together with all other slots, so that they share a log entry, and each time merges them with its smallest
-//! packs.
+//! A busy slot gets a small pack every few seconds, and those are merged once. A quiet one gets its few
+//! records together with all other slots, so that they share a log entry, and each time merges them with its
+//! smallest packs.
 
 mod workflows;
 
