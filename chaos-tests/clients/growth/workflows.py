@@ -175,7 +175,7 @@ def measure(
             f"  {name}: {(full[name] - half[name]) / items:,.1f}; {(full[name] - empty[name]) / items / 2:,.1f}",
             flush=True,
         )
-    return (full["account"] - half["account"]) / items
+    return float(full["account"] - half["account"]) / items
 
 
 def main() -> None:
