@@ -223,7 +223,7 @@ fn a_listing_reads_only_the_packs_that_it_needs() {
     assert_eq!(list(None, |_| true), (400, 4));
     assert_eq!(list(Some("queue20"), |_| true), (6, 6));
     assert_eq!(
-        list(None, |entry| JobId(entry.id).slot().0 % 50 == 0),
+        list(None, |entry| JobId(entry.id).slot().0.is_multiple_of(50)),
         (8, 7 + 64)
     );
 }
