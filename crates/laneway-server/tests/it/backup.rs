@@ -108,7 +108,7 @@ async fn packed_jobs_are_restored() {
     let mut jobs = vec![job; 70];
     jobs[0]["jobId"] = ID.into();
     let send = |jobs: &[Value]| format!("POST /v1/queues/q/messages {}", json!({"messages": jobs}));
-    http.expect(200, &send(&jobs)).await;
+    http.expect(201, &send(&jobs)).await;
     let receive = r#"POST /v1/queues/q/receive {"maxMessages":100}"#;
     let received = http.until(200, "receipt", receive).await;
     let ack = |message: &Value| json!({"receipt": message["receipt"], "result": "done"});
@@ -132,7 +132,7 @@ async fn packed_jobs_are_restored() {
         "done"
     );
     assert_eq!(
-        http.expect(200, &send(&jobs[..1])).await["messages"][0]["duplicate"],
+        http.expect(201, &send(&jobs[..1])).await["messages"][0]["duplicate"],
         true
     );
 }
