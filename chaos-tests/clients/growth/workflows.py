@@ -157,7 +157,7 @@ def measure(
     node: Node, item: str, per_batch: int, options: argparse.Namespace, run: Callable[[int, int], None]
 ) -> float:
     """Calls `run` with a client and a batch. Returns the account's growth for each item of the second half."""
-    batches = max(1, options.count // BATCH // 2)
+    batches: int = max(1, options.count // BATCH // 2)
     usages = [node.usage(2)]
 
     def work(client: int) -> None:
@@ -175,7 +175,7 @@ def measure(
             f"  {name}: {(full[name] - half[name]) / items:,.1f}; {(full[name] - empty[name]) / items / 2:,.1f}",
             flush=True,
         )
-    return float(full["account"] - half["account"]) / items
+    return (full["account"] - half["account"]) / items
 
 
 def main() -> None:
