@@ -7,6 +7,10 @@ use std::sync::Arc;
 use laneway_core::ids::{PartitionId, QueueId};
 use serde::{Deserialize, Serialize};
 
+/// Up to this many messages, a follower waits for its turn. Of more it learns from its log, without a notice.
+#[doc(hidden)]
+pub const FEW: usize = 8;
+
 /// Who competes for the work of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Consumer {
@@ -30,9 +34,10 @@ pub trait ReadySink: std::fmt::Debug + Send + Sync {
     /// `count` claims for `key` could succeed now.
     fn publish(&self, partition: PartitionId, key: &ReadyKey, count: usize);
 
-    /// Like [`Self::publish`], from the replica that serves the partition.
+    /// Like [`Self::publish`], from the replica that serves the partition. `has_retry` says that one of at
+    /// most [`FEW`] messages was delivered before.
     #[doc(hidden)]
-    fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize) {
+    fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize, _has_retry: bool) {
         self.publish(partition, key, count);
     }
 

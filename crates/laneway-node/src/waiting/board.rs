@@ -50,7 +50,7 @@ pub(super) struct Entry {
     pub(super) version: u64,
     /// Version at which `count` last rose from zero.
     pub(super) since: u64,
-    /// Set after a failed claim, and while a follower waits for its turn.
+    /// Set after a failed claim, and while this node waits for its turn.
     pub(super) retry_at: Option<Instant>,
 }
 
@@ -92,7 +92,7 @@ impl Board {
         polls
     }
 
-    /// Publishes a follower's count, but offers no request its new work before `until` or the next update.
+    /// Publishes a count, but offers no request its new work before `until` or the next update.
     /// Returns when to [`Self::recheck`].
     pub(super) fn publish_held(&self, place: Place, count: usize, until: Instant) -> Option<Instant> {
         let mut state = self.lock();

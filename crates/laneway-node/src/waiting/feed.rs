@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_raft::FeatureLevel;
-use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
+use laneway_replica::ready::{Consumer, FEW, ReadyKey, ReadySink};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::board::Place;
 use super::protocol::SEND_TIMEOUT;
-use super::turns::{FEW, HOLD_MAX, Turns};
+use super::turns::{HOLD_MAX, Turns};
 use super::watch::Links;
 use super::{Board, Probe, Query, Waiters};
 use crate::api::RequestError;
@@ -106,9 +106,23 @@ impl Feed {
         self.turns.lock().withdraw(place);
         if !(1..=FEW).contains(&count) || !self.links.lock().gets_turns(place.0) {
             self.board.publish_messages(place, count);
-        } else if let Some(until) = self.board.publish_held(place, count, Instant::now() + HOLD_MAX) {
+        } else {
+            self.publish_held(place, count);
+        }
+    }
+
+    fn publish_held(&self, place: Place, count: usize) {
+        if let Some(until) = self.board.publish_held(place, count, Instant::now() + HOLD_MAX) {
             self.turns.lock().hold(place, until);
         }
+    }
+
+    /// Draws one of the cluster's polls. If local ones always went first, a broken worker at the leader's node
+    /// would use up every attempt while healthy workers wait elsewhere.
+    fn draws_remote_poll(&self, place: Place) -> bool {
+        let local = self.board.lock().polls_for(place);
+        let remote = self.turns.lock().remote_polls(place.0);
+        local > 0 && rand::random_range(0..local + remote) < remote
     }
 }
 
@@ -122,12 +136,17 @@ impl ReadySink for Feed {
         self.tell_subscribers(partition, key, count);
     }
 
-    fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize) {
+    fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize, has_retry: bool) {
         if key.consumer != Consumer::Messages {
             return self.publish(partition, key, count);
         }
         let place = (key.queue, partition);
-        let polls = self.board.publish_messages(place, count);
+        let polls = if has_retry && self.draws_remote_poll(place) {
+            self.publish_held(place, count);
+            0
+        } else {
+            self.board.publish_messages(place, count)
+        };
         self.turns.lock().offer(place, count, polls);
         self.tell_subscribers(partition, key, count);
     }

@@ -15,16 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_replica::ready::Consumer;
+use laneway_replica::ready::{Consumer, FEW};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Query;
 use super::board::Place;
 use super::protocol::{Demand, Listing, Notice, Watch};
-
-/// Up to this many messages, a follower waits for its turn. Of more it learns from its log, without a notice.
-pub(super) const FEW: usize = 8;
 
 /// An offer widens if no lease follows within this time and [`WIDEN_ROUND_TRIPS`].
 const WIDEN_AFTER: Duration = Duration::from_millis(25);
@@ -46,7 +43,7 @@ pub(super) struct Turns {
     offers: BTreeMap<Place, Offer>,
     /// The offers that have yet to widen or to be reported.
     pending: BTreeSet<Place>,
-    /// When each wait of a local follower ends.
+    /// When each wait of this node's polls for their turn ends.
     holds: BTreeMap<Place, Instant>,
     peers: BTreeMap<u16, Peer>,
     /// The node that had the last turn.
@@ -150,6 +147,14 @@ impl Turns {
             self.timer = Some(at);
             self.rearm.notify_one();
         }
+    }
+
+    /// The polls of the queue on the other nodes that can get a turn.
+    pub(super) fn remote_polls(&self, queue: QueueId) -> usize {
+        let (now, timeout) = (Instant::now(), self.widen_after());
+        let peers = self.peers.values().filter(|peer| !peer.is_stalled(timeout, now));
+        let demands = peers.filter_map(|peer| peer.demand(queue, now));
+        demands.map(|demand| usize::from(demand.polls)).sum()
     }
 
     /// Records a leader's count, for which `local_polls` of this node are ready.

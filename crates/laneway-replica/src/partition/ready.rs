@@ -15,7 +15,7 @@ use laneway_core::reply::Effect;
 use super::ends::key_id;
 use super::{Running, occupancy};
 use crate::memory::policy::Level;
-use crate::ready::{Consumer, ReadyKey, ReadySink};
+use crate::ready::{Consumer, FEW, ReadyKey, ReadySink};
 
 /// The leader announces a commit at once if it brings work for long polls on other nodes. Above this count
 /// they already have enough, and learn of it with the next append.
@@ -235,7 +235,10 @@ impl Running {
                 && (count <= ANNOUNCE_COUNT_MAX || !self.ready.published.contains(&key))
                 && !self.ready.sink.has_waiters(&key, count);
             if self.driver.is_serving() {
-                self.ready.sink.publish_as_leader(self.id, &key, count);
+                let has_retry = (1..=FEW).contains(&count)
+                    && key.consumer == Consumer::Messages
+                    && self.machine.messages().has_redelivery_due(key.queue, FEW);
+                self.ready.sink.publish_as_leader(self.id, &key, count, has_retry);
             } else {
                 self.ready.sink.publish(self.id, &key, count);
             }

@@ -287,6 +287,48 @@ async fn job_reaches_a_waiting_poll_when_notices_are_lost_and_nodes_freeze() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retry_reaches_a_healthy_worker_wherever_a_broken_one_waits() {
+    let (cluster, queue, leader, others) = one_leader().await;
+    for (broken_at, healthy_at) in [(leader, others[0]), (others[1], leader)] {
+        let broken = queue.via(cluster.node(broken_at));
+        let fail_every_job = async {
+            loop {
+                for received in poll(&broken, 1, 10).await.unwrap() {
+                    let nack = SettleAction::Nack {
+                        delay_seconds: Some(1),
+                        error: None,
+                    };
+                    let request = SettleRequest {
+                        receipts: vec![(received.receipt.to_string(), nack)],
+                        lenient: false,
+                    };
+                    broken.api.settle(&broken.queue, request, None).await.unwrap();
+                }
+            }
+        };
+        let healthy = Fleet::new(&cluster, &queue, [healthy_at], 0);
+        let test = async || {
+            for number in 0..5 {
+                send(&queue, number, 0).await;
+                // Each retry is a fair draw between two polls, so 40 in a row do not go to one.
+                for _ in 0..40 {
+                    advance(1_000).await;
+                    if healthy.runs.borrow().len() > number as usize {
+                        break;
+                    }
+                }
+                assert_eq!(healthy.runs.borrow().len(), number as usize + 1);
+            }
+        };
+        tokio::select! {
+            () = fail_every_job => unreachable!(),
+            () = Box::pin(healthy.during(test)) => {}
+        }
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn burst_reaches_all_waiting_polls_at_once() {
     let (cluster, queue, ..) = one_leader().await;
     for jobs in [5, 15] {
