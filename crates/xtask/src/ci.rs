@@ -7,6 +7,7 @@
 //! A release also builds the packaged binary, and measures it.
 
 pub(crate) mod build;
+mod commit;
 pub(crate) mod inputs;
 mod output;
 pub(crate) mod passes;

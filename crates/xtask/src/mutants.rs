@@ -100,9 +100,14 @@ pub(crate) fn parts(tree: &Tree) -> Result<Vec<Part>> {
         let package = test.target.split(' ').skip_while(|word| *word != "-p").nth(1);
         let package = package.with_context(|| format!("the test of the mutant {name} needs `-p PACKAGE`"))?;
         let paths = [&format!("{FOLDER}/{name}.patch"), "crates/xtask/src/mutants"];
+        let inputs = if test.target.contains("--lib") {
+            Inputs::UnitTests(package, &paths)
+        } else {
+            Inputs::Tests(package, &paths)
+        };
         Ok(Part {
             name: format!("mutants/{name}"),
-            hash: tree.hash(Inputs::Tests(package, &paths), "")?,
+            hash: tree.hash(inputs, "")?,
             argument: Some(name),
         })
     };

@@ -15,15 +15,17 @@ mod messages;
 mod released;
 mod shared_build;
 mod top_level;
+mod unit_tests;
 
 /// Runs every check, prints each breach on a line and the largest files; fails when there was a breach.
 pub(crate) fn run() -> Result<()> {
-    let checks: [(&str, Check); 12] = [
+    let checks: [(&str, Check); 13] = [
         ("dependency arrows", arrows::check),
         ("module layers", layers::check),
         ("released forms", released::check),
         ("shared build", shared_build::check),
         ("top-level folders", top_level::check),
+        ("unit tests", unit_tests::check),
         ("file sizes", file_size::check),
         ("comment width", comment_width::check),
         ("mutant patches", crate::mutants::check),

@@ -117,8 +117,8 @@ impl Feed {
         }
     }
 
-    /// Draws one of the cluster's polls. If local ones always went first, a broken worker at the leader's node
-    /// would use up every attempt while healthy workers wait elsewhere.
+    /// Draws one of the cluster's polls. If local ones always went first, a broken worker at the leader's
+    /// node would use up every attempt while healthy workers wait elsewhere.
     fn draws_remote_poll(&self, place: Place) -> bool {
         let local = self.board.lock().polls_for(place);
         let remote = self.turns.lock().remote_polls(place.0);

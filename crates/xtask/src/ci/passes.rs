@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
@@ -13,6 +13,9 @@ use crate::repo::{self, say};
 pub(super) const FILE: &str = ".ci/passes.txt";
 const HEADER: &str =
     "# Written by `cargo xtask release-check`: name, hash of the inputs, seconds, CPU seconds.\n";
+const COMMIT: &str = "# The commit that is checked: ";
+/// Names the file in the main checkout, while the check runs in a commit's worktree.
+pub(super) const REDIRECT: &str = "XTASK_PASSES";
 const PAGE: &str = "docs/testing.md";
 const TABLE_START: &str = "<!-- release-check --times -->\n";
 const TABLE_END: &str = "<!-- end of the times -->";
@@ -28,7 +31,8 @@ pub(crate) struct Part {
 
 pub(super) struct Pass {
     pub(super) hash: String,
-    times: [u64; 2],
+    /// Wall and CPU seconds.
+    pub(super) times: [u64; 2],
 }
 
 impl Part {
@@ -42,13 +46,27 @@ impl Part {
             return Ok(());
         }
         let hash = self.hash.clone();
-        update(|passes| passes.insert(self.name.clone(), Pass { hash, times }))
+        update(None, |passes| {
+            passes.insert(self.name.clone(), Pass { hash, times })
+        })
     }
 
     /// Runs before the part does, so that a failure leaves no earlier pass.
     pub(super) fn forget(&self) -> Result<()> {
-        update(|passes| passes.remove(&self.name))
+        update(None, |passes| passes.remove(&self.name))
     }
+}
+
+pub(super) fn is_redirected() -> bool {
+    std::env::var_os(REDIRECT).is_some()
+}
+
+pub(super) fn path() -> PathBuf {
+    std::env::var_os(REDIRECT).map_or_else(|| repo::root().join(FILE), PathBuf::from)
+}
+
+pub(super) fn name_commit(commit: &str) -> Result<()> {
+    update(Some(commit), |_| None)
 }
 
 pub(super) fn read() -> Result<BTreeMap<String, Pass>> {
@@ -57,24 +75,30 @@ pub(super) fn read() -> Result<BTreeMap<String, Pass>> {
         let (hash, times) = (hash.to_owned(), [wall.parse().ok()?, cpu.parse().ok()?]);
         Some((name.to_owned(), Pass { hash, times }))
     };
-    let text = repo::read(Path::new(FILE))?;
+    let text = repo::read(&path())?;
     text.lines()
         .filter(|line| !line.starts_with('#'))
         .map(|line| parse(line).with_context(|| format!("remove the invalid line {line:?} from {FILE}")))
         .collect()
 }
 
-fn update(change: impl FnOnce(&mut BTreeMap<String, Pass>) -> Option<Pass>) -> Result<()> {
+fn update(
+    commit: Option<&str>,
+    change: impl FnOnce(&mut BTreeMap<String, Pass>) -> Option<Pass>,
+) -> Result<()> {
     // Other series and the mutants' process write too. The file is replaced, so its folder has the lock.
-    let folder = File::open(repo::root().join(".ci"))?;
+    let path = path();
+    let folder = File::open(path.parent().context("the passes are in a folder")?)?;
     folder.lock()?;
     let mut passes = read()?;
     change(&mut passes);
-    let mut text = HEADER.to_owned();
+    let (old, mut text) = (repo::read(&path)?, HEADER.to_owned());
+    if let Some(commit) = commit.or_else(|| old.lines().find_map(|line| line.strip_prefix(COMMIT))) {
+        text += &format!("{COMMIT}{commit}\n");
+    }
     for (name, Pass { hash, times }) in passes {
         text += &format!("{name} {hash} {} {}\n", times[0], times[1]);
     }
-    let path = repo::root().join(FILE);
     let new = path.with_extension("txt.new");
     fs::write(&new, text)?;
     Ok(fs::rename(new, path)?)

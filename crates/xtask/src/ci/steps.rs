@@ -3,7 +3,7 @@
 use super::Phase::{Background, Build, Heavy, Light, Lint, Package, Quiet, Source};
 use super::Program::{Cargo, Disturb, FullTest, Inspect, Measure, Release, Test, Xtask};
 use super::Step;
-use super::inputs::Inputs::{self, All, Programs, Without};
+use super::inputs::Inputs::{self, All, Programs, Tests, Without};
 use crate::dist;
 
 /// For steps that run the manual's examples. The pages that give figures are written last, and have none.
@@ -19,40 +19,71 @@ const MANUAL: Inputs = Without(&[
     "crates/xtask/mutants/",
 ]);
 const CODE: Inputs = Without(&["CHANGELOG.md", "README.md", "docs/", "crates/xtask/mutants/"]);
+/// For steps that compile every Rust target, and run none.
+const RUST: Inputs = Without(&[
+    "CHANGELOG.md",
+    "README.md",
+    "docs/",
+    "crates/clients/",
+    "crates/xtask/mutants/",
+]);
 /// For steps that run neither the Python nor the TypeScript library.
-const BROKER: Inputs = Programs(
-    &["laneway-server", "chaos-tests"],
-    &[
-        "cluster-config/",
-        "crates/xtask/scripts/",
-        "crates/xtask/src/",
-        "!crates/xtask/src/dist",
-        "!crates/xtask/src/mutants",
-        "!crates/xtask/src/release",
-    ],
-);
-/// For steps that run those libraries, but no tests of the Rust crates.
-const LIBRARIES: Inputs = All(&[BROKER, Programs(&[], &["crates/clients/"])]);
+const BROKER: Inputs = Programs(&["laneway-server", "chaos-tests"], &["cluster-config/"]);
+/// For steps that run those libraries, but no tests of them or of the Rust crates.
+const LIBRARIES: Inputs = All(&[
+    BROKER,
+    files(&[
+        "crates/clients/",
+        "!crates/clients/python/tests/",
+        "!crates/clients/typescript/test/",
+    ]),
+]);
+const PYTHON_TESTS: Inputs = All(&[LIBRARIES, files(&["crates/clients/python/tests/"])]);
+const TYPESCRIPT_TESTS: Inputs = All(&[
+    LIBRARIES,
+    files(&[
+        "crates/clients/typescript/test/",
+        "docs/",
+        "!docs/adr/",
+        "!docs/benchmarks",
+    ]),
+]);
+/// Of the Python tests, `slow_celery.py` imports only Celery's and the shared modules.
+const CELERY: Inputs = All(&[
+    LIBRARIES,
+    files(&[
+        "crates/clients/python/tests/",
+        "!crates/clients/python/tests/test_",
+        "!crates/clients/python/tests/sim",
+        "!crates/clients/python/tests/slow_",
+    ]),
+    files(&[
+        "crates/clients/python/tests/slow_celery",
+        "crates/clients/python/tests/test_celery",
+        "docs/celery.md",
+    ]),
+]);
+const FRAMEWORKS: Inputs = All(&[
+    PYTHON_TESTS,
+    files(&[
+        "docs/bullmq.md",
+        "docs/fastapi.md",
+        "docs/long-jobs.md",
+        "docs/nestjs.md",
+        "docs/nextjs.md",
+        "docs/typescript.md",
+    ]),
+]);
 /// For steps that run the packaged binary. They read the recorded instructions, and a table of the tests.
 const PACKAGED: Inputs = All(&[
     BROKER,
     dist::BINARY_INPUTS,
-    Programs(
-        &[],
-        &[
-            "crates/laneway-server/tests/it/flood/",
-            "docs/benchmarks/instructions.json",
-        ],
-    ),
+    files(&[
+        "crates/laneway-server/tests/it/flood/",
+        "docs/benchmarks/instructions.json",
+    ]),
 ]);
-const SIMULATION: Inputs = Programs(
-    &["laneway-sim"],
-    &[
-        "crates/xtask/scripts/ci-rustc",
-        "crates/xtask/src/ci/build.rs",
-        "crates/xtask/src/sim",
-    ],
-);
+const SIMULATION: Inputs = Programs(&["laneway-sim"], &[]);
 
 const BUILD: Step = Step::new("build", Build, Test("--no-run")).reading(CODE);
 
@@ -108,19 +139,21 @@ pub(super) const RELEASE: &[Step] = &[
     BUILD,
     Step::new("test", Heavy, FullTest("--no-fail-fast")).reading(MANUAL),
     Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(LIBRARIES),
-    Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(LIBRARIES),
-    Step::new("node24", Heavy, Xtask("libraries --only node24")).reading(LIBRARIES),
+    Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(PYTHON_TESTS),
+    Step::new("node24", Heavy, Xtask("libraries --only node24")).reading(TYPESCRIPT_TESTS),
     Step::new("clients", Heavy, Xtask("clients --nodes 3")).reading(LIBRARIES),
     // It mostly waits, so it runs beside the others.
-    Step::new("celery", Light, Xtask("celery")).reading(MANUAL),
-    Step::new("frameworks", Heavy, Xtask("frameworks")).reading(MANUAL),
-    Step::new("faults", Heavy, Xtask("libraries --only faults")).reading(LIBRARIES),
-    Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(LIBRARIES),
+    Step::new("celery", Light, Xtask("celery")).reading(CELERY),
+    Step::new("frameworks", Heavy, Xtask("frameworks")).reading(FRAMEWORKS),
+    Step::new("faults", Heavy, Xtask("libraries --only faults"))
+        .reading(All(&[PYTHON_TESTS, files(&["README.md"])])),
+    Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(PYTHON_TESTS),
     Step::new("workers", Heavy, Xtask("libraries --only workers"))
-        .reading(All(&[LIBRARIES, Programs(&[], &["docs/tutorial.md"])])),
+        .reading(All(&[PYTHON_TESTS, files(&["docs/tutorial.md"])])),
     Step::new("any-language", Light, Xtask("libraries --only any-language"))
-        .reading(All(&[LIBRARIES, Programs(&[], &["docs/any-language.md"])])),
-    Step::new("upgrade", Heavy, Xtask("upgrade")).reading(CODE),
+        .reading(All(&[PYTHON_TESTS, files(&["docs/any-language.md"])])),
+    // It builds the old tests of the Rust client as a test of the server.
+    Step::new("upgrade", Heavy, Xtask("upgrade")).reading(All(&[LIBRARIES, Tests("laneway-server", &[])])),
     Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")).reading(BROKER),
     Step::new(
         "exactly-once",
@@ -140,7 +173,7 @@ pub(super) const RELEASE: &[Step] = &[
         Cargo("check --profile ci --package laneway-server"),
     )
     .reading(BROKER),
-    Step::new("platforms", Lint, Xtask("platforms")).reading(CODE),
+    Step::new("platforms", Lint, Xtask("platforms")).reading(RUST),
     // With 100 seeds, it also fails if some kind of fault never occurred.
     simulation("sim", "sim 100 --seed 1 --seconds 30"),
     simulation(
@@ -173,7 +206,7 @@ pub(super) const RELEASE: &[Step] = &[
         Lint,
         Cargo("clippy --profile ci --workspace --all-targets --all-features -- -D warnings"),
     )
-    .reading(CODE),
+    .reading(RUST),
     // Each mutant has its own inputs.
     Step::new("mutants", Lint, Xtask("mutants --record")),
     Step::new("instructions", Quiet, Measure("bench instructions --check")).reading(PACKAGED),
@@ -186,6 +219,10 @@ pub(super) const RELEASE: &[Step] = &[
     )
     .reading(All(&[PACKAGED, LIBRARIES])),
 ];
+
+const fn files(paths: &'static [&'static str]) -> Inputs<'static> {
+    Programs(&[], paths)
+}
 
 const fn simulation(name: &'static str, task: &'static str) -> Step {
     Step::new(name, Background, Xtask(task)).reading(SIMULATION)
