@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Inner;
 use super::client::{Client, PeerCallError, write_frames};
@@ -26,6 +26,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// After this many failures in a row, a warning is logged only when the reason changes.
 const ATTEMPTS_LOGGED: u32 = 1;
+
+/// Nodes that start together do not listen at the same moment, so a closed port is no fault at first.
+const START_GRACE: Duration = Duration::from_secs(5);
 
 /// The connection to one peer for one class of traffic, across reconnects.
 #[derive(Debug)]
@@ -85,6 +88,8 @@ impl Link {
     pub(super) async fn run(self: Arc<Self>, inner: Arc<Inner>) {
         let mut backoff = BACKOFF_MIN;
         let mut failures = 0;
+        let mut starts_until = Some(Instant::now() + START_GRACE);
+        let mut is_first = true;
         loop {
             let end = self.connect_and_run(&inner).await;
             if matches!(end.reason, Reason::Stopping) {
@@ -93,8 +98,16 @@ impl Link {
             }
             let reason = end.reason.to_string();
             if end.was_up {
-                (backoff, failures) = (BACKOFF_MIN, 0);
+                (backoff, failures, starts_until) = (BACKOFF_MIN, 0, None);
                 self.log_end(&inner, &reason);
+            } else if end.reason.is_port_closed() && starts_until > Some(Instant::now()) {
+                if std::mem::take(&mut is_first) && self.class == Class::Control {
+                    tracing::info!(
+                        node = self.node,
+                        address = self.address,
+                        "waiting for peer to start"
+                    );
+                }
             } else {
                 failures += 1;
                 self.log_attempt(&inner, failures, &end.reason);

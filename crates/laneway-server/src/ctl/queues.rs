@@ -15,9 +15,9 @@ mod workers;
 
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
-use laneway_client::Client;
 use laneway_client::wire::controls::PurgeLanesRequest;
 use laneway_client::wire::queues::QueueType;
+use laneway_client::{Client, ClientError};
 
 use self::groups::GroupCommand;
 pub(super) use self::limits::{Limit, note_dropped_burst, rate_or_off, rate_text};
@@ -269,7 +269,13 @@ async fn get(client: &Client, which: &AnyQueue, page: &lanes::PageArgs, json: bo
 async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bool) -> Result<String> {
     let Some(queue) = which.message_queue(client).await? else {
         // Fails on a mistyped name, which configuring would create.
-        client.controls(&which.name).await?;
+        match client.controls(&which.name).await {
+            Err(ClientError::Refused(mut refusal)) if refusal.status == 404 && which.kind.is_none() => {
+                refusal.message = format!("there is no queue {:?}: see laneway ctl queue list", which.name);
+                return Err(ClientError::Refused(refusal).into());
+            }
+            found => found?,
+        };
         return lanes::configure(client, &which.name, settings, json).await;
     };
     let queue = client.message_queue(&queue.id);

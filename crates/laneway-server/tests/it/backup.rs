@@ -213,7 +213,9 @@ async fn spread_partitions_are_restored_without_the_old_members() {
         .collect();
     assert_eq!(nodes, [3, 4]);
     for broker in [empty, restored] {
-        let dialed = broker.logged("cannot connect to peer");
+        let dialed = ["waiting for peer to start", "cannot connect to peer"]
+            .map(|it| broker.logged(it))
+            .concat();
         assert!(
             dialed.iter().all(|event| nodes.contains(&event["node"])),
             "{dialed:?}"

@@ -71,9 +71,12 @@ fn export_and_prune_leave_out_lane_queues_that_a_file_cannot_name() {
     let exported = ctl.json("export");
     assert_eq!(exported["laneQueues"].as_array().unwrap().len(), 1);
     assert_eq!(exported["laneQueues"][0]["name"], "orders");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, exported.to_string()).unwrap();
+    let applied = ctl.command("apply --prune -f").arg(file.path()).output().unwrap();
     assert_eq!(
-        ctl.run(0, "apply -f - --prune", &exported.to_string()),
-        "no changes\n"
+        (&*applied.stdout, &*applied.stderr),
+        (&b"no changes\n"[..], &b""[..])
     );
 }
 

@@ -52,8 +52,22 @@ fn new_rate_says_that_it_drops_the_burst() {
             let (code, text) = outcome(&mut ctl.command(&format!("{command} {rate}")));
             let found = (code, text.contains("1s,burst=0 keeps the old burst"));
             assert_eq!(found, (Some(0), is_dropped), "{command} {rate}: {text}");
+            assert_eq!(
+                text.contains("--key-rate had"),
+                is_dropped && command.ends_with("key-rate")
+            );
         }
     }
+}
+
+#[test]
+fn update_of_a_missing_queue_names_no_kind() {
+    let ctl = Ctl::start();
+    expect_exit(
+        &mut ctl.command("queue update q --rate 5/s"),
+        1,
+        "there is no queue \"q\"",
+    );
 }
 
 #[test]
@@ -72,7 +86,7 @@ fn group_of_a_dead_letter_names_the_flag_that_selects_it() {
         ("list --since 1h", 0, "job list --state failed"),
         ("list --queue q --group acme", 2, "job list --state failed"),
         ("retry --group acme", 2, "--all with --queue"),
-        ("retry --all --queue q --group acme", 1, "use --lane"),
+        ("retry --all --queue q --group acme", 1, "use --lane (400"),
         ("retry --all --queue dead --group acme", 0, "use --lane"),
         ("discard --queue dead --group acme", 0, "use --lane"),
         ("retry --all --queue q --lane acme --yes", 0, "replayed 1 of 1"),

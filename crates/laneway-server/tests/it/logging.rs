@@ -98,3 +98,11 @@ fn node_serves_and_stops_while_its_log_is_not_read() {
     kill_process(Pid::from_child(&node.child), Signal::TERM).unwrap();
     assert!(wait(&mut node.child).success());
 }
+
+#[test]
+fn peer_that_has_not_started_gets_a_warning_only_later() {
+    let mut cluster = crate::deployed::Deployed::init(3);
+    cluster.start(1, "", "");
+    cluster.wait_for_reason(1, "cannot connect to peer", "refused");
+    assert_eq!(cluster.nodes[&1].logged("waiting for peer to start").len(), 2);
+}

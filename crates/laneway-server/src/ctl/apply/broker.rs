@@ -1,7 +1,7 @@
 //! Reads a broker's resources in the shape of a file, and carries out changes.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow, ensure};
 use laneway_client::wire::queues::QueueInfo;
@@ -16,7 +16,6 @@ use super::definitions::{CONTROLS, Definitions, Fields, Key, Kind, fields_of, ta
 use super::group_limits;
 use super::plan::{Action, Change};
 use super::secrets::HIDDEN;
-use crate::ctl::terminal::note;
 
 /// The fields of responses that are not settings.
 #[rustfmt::skip]
@@ -33,6 +32,8 @@ pub(super) struct Live {
     pub(super) duplicates: Vec<(Key, Resource)>,
     /// Each queue that the broker made for failed jobs, after the queue whose jobs they are.
     pub(super) failed_jobs_queues: Vec<(Key, Key)>,
+    /// Lane queues and groups that a file cannot name.
+    pub(super) left_out: BTreeSet<String>,
     /// The names of message queues by their ids.
     names: BTreeMap<String, String>,
 }
@@ -145,17 +146,6 @@ fn unless_deleted<T>(read: Result<T, ClientError>) -> Result<Option<T>, ClientEr
     }
 }
 
-/// A push can create a lane queue or group whose name is empty, `.` or `..`, which a file cannot have.
-fn fits_a_path(name: &str) -> bool {
-    let fits = !matches!(name, "" | "." | "..");
-    if !fits {
-        note(&format!(
-            "the lane queue or group {name:?} is left out, because a file cannot name it"
-        ));
-    }
-    fits
-}
-
 async fn lane_queues(client: &Client, are_in_file: bool) -> Result<Vec<QueueRow<'static>>> {
     match client.queues().await {
         Err(ClientError::Refused(refusal))
@@ -231,6 +221,15 @@ impl Live {
         Ok(())
     }
 
+    /// A push can create a lane queue or group whose name is empty, `.` or `..`, which a file cannot have.
+    fn admits(&mut self, name: &str) -> bool {
+        let fits = !matches!(name, "" | "." | "..");
+        if !fits {
+            self.left_out.insert(name.to_owned());
+        }
+        fits
+    }
+
     async fn add_lane_queues(
         &mut self,
         client: &Client,
@@ -239,7 +238,10 @@ impl Live {
         needs_rates: bool,
     ) -> Result<()> {
         let needs_rates = needs_rates && !queues.is_empty();
-        for queue in queues.into_iter().filter(|queue| fits_a_path(&queue.name)) {
+        for queue in queues {
+            if !self.admits(&queue.name) {
+                continue;
+            }
             let mut fields = fields_of(&queue.options);
             if is_wanted(&queue.name)
                 && let Some(controls) = unless_deleted(client.lane_controls(&queue.name).await)?
@@ -251,7 +253,7 @@ impl Live {
         }
         if needs_rates {
             for one in client.group_rates().await?.rates {
-                if is_wanted(&one.queue) && fits_a_path(&one.queue) && fits_a_path(&one.consumer_group) {
+                if is_wanted(&one.queue) && self.admits(&one.queue) && self.admits(&one.consumer_group) {
                     let fields =
                         fields_of(&serde_json::json!({"name": one.consumer_group, "rate": one.rate}));
                     self.add(Kind::GroupRate, &one.queue, fields, None)?;

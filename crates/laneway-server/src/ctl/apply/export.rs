@@ -31,6 +31,11 @@ enum Format {
 impl ExportArgs {
     pub(crate) async fn run(&self, client: &Client, json: bool) -> Result<String> {
         let live = broker::read(client, None, false).await?;
+        for name in &live.left_out {
+            note(&format!(
+                "the lane queue or group {name:?} is left out, because a file cannot name it"
+            ));
+        }
         for (key, _) in &live.duplicates {
             note(&format!(
                 "the {key} exists more than once, and only the oldest is exported"

@@ -15,8 +15,7 @@ use crate::ctl::times;
 use crate::ctl::{fail_after_printing, shown};
 
 /// `dlq list` heads a message queue's tenants GROUP, but --group has always meant the origin.
-const GROUP_HINT: &str =
-    "in a message queue, --group takes the SOURCE of `dlq list`; for its GROUP, use --lane";
+const GROUP_HINT: &str = "in a message queue, --group selects the queue that a dead letter came from; to select a tenant or FIFO group, use --lane";
 
 #[derive(Debug, Args)]
 #[group(id = "bulk")]
@@ -78,8 +77,10 @@ impl BulkArgs {
         request.only_failed_group = Some(target.only_failed_group);
         let kind = self.kind.as_deref();
         let mut bulk = match client.start_bulk_task(queue, kind, action, &request).await {
-            Err(ClientError::Refused(refusal)) if refusal.message.starts_with("origin names another") => {
-                return Err(ClientError::Refused(refusal)).context(GROUP_HINT);
+            Err(ClientError::Refused(mut refusal)) if refusal.message.starts_with("origin names another") => {
+                // The broker's advice names the fields of the API.
+                GROUP_HINT.clone_into(&mut refusal.message);
+                return Err(ClientError::Refused(refusal).into());
             }
             started => started?,
         };

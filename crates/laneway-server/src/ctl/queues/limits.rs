@@ -54,12 +54,16 @@ impl Limits {
 
 /// A new rate replaces the whole of the old one, so a burst that it does not repeat is gone.
 pub(crate) fn note_dropped_burst(old: Option<Rate>, new: Option<Rate>) {
+    note_dropped_burst_of("the rate", old, new);
+}
+
+fn note_dropped_burst_of(subject: &str, old: Option<Rate>, new: Option<Rate>) {
     if let Some(burst) = old.and_then(|old| old.burst)
         && let Some(new) = new.filter(|new| new.burst.is_none() && new.count > burst)
     {
         let kept = rate_text(new.with_burst(Some(burst)));
         note(&format!(
-            "the rate had burst={burst}, and now lets {} start at once; {kept} keeps the old burst",
+            "{subject} had burst={burst}, and now lets {} start at once; {kept} keeps the old burst",
             new.count
         ));
     }
@@ -68,7 +72,7 @@ pub(crate) fn note_dropped_burst(old: Option<Rate>, new: Option<Rate>) {
 pub(super) fn note_dropped_bursts(old: QueueLimits, new: QueueLimits) {
     let key_rate = |limits: QueueLimits| limits.per_key?.rate;
     note_dropped_burst(old.rate, new.rate);
-    note_dropped_burst(key_rate(old), key_rate(new));
+    note_dropped_burst_of("--key-rate", key_rate(old), key_rate(new));
 }
 
 pub(crate) fn rate_or_off(text: &str) -> Result<Limit<Rate>, String> {

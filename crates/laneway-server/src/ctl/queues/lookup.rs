@@ -31,7 +31,7 @@ pub(crate) struct AnyQueue {
     pub(super) name: String,
     /// Needed only if queues of both kinds have this name.
     #[arg(long, ignore_case = true)]
-    kind: Option<Kind>,
+    pub(super) kind: Option<Kind>,
 }
 
 impl AnyQueue {
