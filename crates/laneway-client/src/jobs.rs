@@ -1,6 +1,7 @@
 //! Jobs with results, and workflows. This file has the routes, and the modules have the typed API.
 
 pub(crate) mod error_rules;
+pub(crate) mod event_stream;
 pub(crate) mod handle;
 pub(crate) mod named;
 pub(crate) mod queue;

@@ -78,6 +78,7 @@ pub use failover::{Cluster, LanewayError};
 pub use fetch::Fetched;
 pub use handle::Queue;
 pub use jobs::DeleteRecordsQuery;
+pub use jobs::event_stream::JobEventStream;
 pub use jobs::handle::{JobError, JobHandle, WorkflowHandle};
 pub use jobs::named::{Call, NamedJob};
 pub use jobs::records::{JobAction, JobQuery};

@@ -364,4 +364,10 @@ pub enum Effect {
     /// Any dormant lane of the queue may have become claimable by the group.
     #[doc(hidden)]
     DormantReady { queue: QueueId, group: String },
+    /// The job with this id has started, or has a new progress or log.
+    #[doc(hidden)]
+    JobChanged(u128),
+    /// The job with this id has more output.
+    #[doc(hidden)]
+    JobEmitted(u128),
 }

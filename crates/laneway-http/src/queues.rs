@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod any_id;
+pub(crate) mod append;
 pub(crate) mod call;
 mod controls;
 pub(crate) mod groups;

@@ -4,9 +4,11 @@
 
 pub(crate) mod actions;
 pub(crate) mod delete;
+pub(crate) mod events;
 mod filter;
 pub(crate) mod job;
 pub(crate) mod list;
+pub(crate) mod memos;
 mod params;
 pub(crate) mod send;
 mod view;

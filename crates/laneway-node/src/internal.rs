@@ -125,6 +125,11 @@ pub mod jobs {
     pub use crate::messages::jobs::delete::DeletedBatch;
     pub use crate::messages::jobs::failures::{Failures, FrequentError};
     pub use crate::messages::jobs::find::JobLabel;
+    pub use crate::messages::jobs::lists::append::NewEntries;
+    pub use crate::messages::jobs::lists::cursor::EventId;
+    pub use crate::messages::jobs::lists::follow::{Follower, JobEvent};
+    pub use crate::messages::jobs::lists::memos::Memo;
+    pub use crate::messages::jobs::lists::{Entry, Run};
     pub use crate::messages::jobs::log::{JobLog, LogLine};
     pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};

@@ -138,6 +138,10 @@ impl Operation {
             Success::Created(shape) | Success::CreatedOrExisting(shape) => {
                 ("201", json_of(&shape(generator)))
             }
+            Success::Events(shape) => (
+                "200",
+                json!({ "text/event-stream": { "schema": shape(generator) } }),
+            ),
             Success::Binary => ("200", json!({ "application/octet-stream": {} })),
             Success::Empty => ("204", json!({})),
             Success::Text => ("200", json!({ "text/plain": { "schema": { "type": "string" } } })),
@@ -146,11 +150,13 @@ impl Operation {
             status: { "description": "Success", "content": content },
             "default": { "description": "Error", "content": json_of(&failure) },
         });
-        if matches!(self.success, Success::JsonOrEmpty(_)) {
-            responses["204"] = json!({ "description": "No messages" });
-        }
-        if matches!(self.success, Success::CreatedOrExisting(_)) {
-            responses["200"] = json!({ "description": "Already exists", "content": content });
+        match self.success {
+            Success::JsonOrEmpty(_) => responses["204"] = json!({ "description": "No messages" }),
+            Success::Events(_) => responses["204"] = json!({ "description": "No more events" }),
+            Success::CreatedOrExisting(_) => {
+                responses["200"] = json!({ "description": "Already exists", "content": content });
+            }
+            _ => {}
         }
         let mut described =
             json!({ "summary": self.summary, "parameters": parameters, "responses": responses });

@@ -44,6 +44,7 @@ macro_rules! words {
 }
 pub(crate) use words;
 
+mod append;
 mod groups;
 #[doc(hidden)]
 pub mod job_defaults;
@@ -57,6 +58,10 @@ mod results;
 mod settle;
 mod subscription;
 
+pub use append::{
+    APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, AppendRequest, JobAppend, Memo, MemoPage, MemosRequest, NewMemo,
+    OutputEntry,
+};
 pub use groups::{
     GroupLimitRequest, GroupPauseRequest, GroupRequest, GroupSettings, PausedGroup, QueueGroup,
     QueueGroupPage,

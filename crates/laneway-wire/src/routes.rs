@@ -76,6 +76,8 @@ pub(crate) enum Success {
     Created(Shape),
     CreatedOrExisting(Shape),
     JsonOrEmpty(Shape),
+    /// Server-sent events, each with this shape as its data.
+    Events(Shape),
     Text,
     Binary,
     Empty,
@@ -138,6 +140,11 @@ impl Operation {
 
     const fn json_or_empty<T: JsonSchema>(mut self) -> Self {
         self.success = Success::JsonOrEmpty(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    const fn events<T: JsonSchema>(mut self) -> Self {
+        self.success = Success::Events(SchemaGenerator::subschema_for::<T>);
         self
     }
 

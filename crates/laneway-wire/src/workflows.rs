@@ -1,6 +1,7 @@
 //! Bodies of `/v1/jobs` and `/v1/workflows`. A job is a message with a record, and a workflow is a graph of
 //! steps, each with any number of jobs.
 
+mod events;
 mod send;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use self::events::{JobEvent, JobEventKind, JobMemo, JobMemoPage};
 pub use self::send::{SendJobRequest, SendJobResponse};
 use crate::input;
 use crate::inspect::HistoryGap;

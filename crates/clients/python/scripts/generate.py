@@ -108,8 +108,8 @@ def snake_case(name: str) -> str:
 def function(method: str, path: str, operation: Any) -> str:
     responses = [each for status, each in operation["responses"].items() if status.startswith("2")]
     contents = [each.get("content", {}) for each in responses]
-    if any("application/octet-stream" in content for content in contents):
-        # A backup is a stream, which may not fit into memory.
+    if any("application/octet-stream" in content or "text/event-stream" in content for content in contents):
+        # A backup and a job's events are streams, which may not fit into memory.
         return ""
     results = [hint(each["schema"]) for content in contents for each in content.values()]
     result = " | ".join(dict.fromkeys(results + ["None"] * ({} in contents)))

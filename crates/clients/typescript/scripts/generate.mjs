@@ -27,8 +27,8 @@ const object = (properties, required = Object.keys(properties)) => ({ type: 'obj
 function route({ summary, parameters = [], requestBody, responses }) {
   const successes = Object.entries(responses).filter(([status]) => status.startsWith('2'));
   const contents = successes.map(([, response]) => response.content ?? {});
-  // A backup is a stream, which may not fit into memory.
-  if (contents.some((content) => content['application/octet-stream'])) return undefined;
+  // A backup and a job's events are streams, which may not fit into memory.
+  if (contents.some((content) => content['application/octet-stream'] ?? content['text/event-stream'])) return undefined;
   const results = contents.map((content) => Object.values(content)[0]?.schema ?? NO_CONTENT);
   /** @param {string} place */
   const fields = (place) =>

@@ -58,6 +58,8 @@ pub enum JobAction {
     RunNow,
     /// Replays those that are dead letters.
     Replay,
+    /// Deletes their memos first. Needs feature level 9.
+    ReplayWithoutMemos,
 }
 
 impl Client {
@@ -83,10 +85,12 @@ impl Client {
         let verb = match action {
             JobAction::Cancel => "cancel",
             JobAction::RunNow => "run-now",
-            JobAction::Replay => "replay",
+            JobAction::Replay | JobAction::ReplayWithoutMemos => "replay",
         };
         let mut path = query.path(path("/v1/job-actions", &[verb]));
         push_given(&mut path, [("dryRun", dry_run.then_some("true"))]);
+        let forgets = action == JobAction::ReplayWithoutMemos;
+        push_given(&mut path, [("forgetMemos", forgets.then_some("true"))]);
         self.post(&path, &serde_json::Map::new()).await
     }
 

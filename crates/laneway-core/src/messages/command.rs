@@ -107,6 +107,7 @@ impl MessageCommand {
                 copies.map(|copy| &mut copy.block).collect()
             }
             Operation::Control(ControlOp::Wake(_, signal)) => vec![signal],
+            Operation::Control(ControlOp::Append(new)) => new.iter_mut().map(|it| &mut it.block).collect(),
             Operation::Control(ControlOp::StoreLogs(new)) => new.iter_mut().map(|it| &mut it.block).collect(),
             Operation::Control(ControlOp::RestoreJobs(jobs)) => {
                 jobs.iter_mut().map(|job| &mut job.options.arguments).collect()
@@ -153,6 +154,7 @@ impl MessageCommand {
                 | ControlOp::PurgeGroup(..)
                 | ControlOp::SettleExpired(_)
                 | ControlOp::Retention(_)
+                | ControlOp::ForgetMemos(_)
                 | ControlOp::ForgetSource(_),
             ) => Vec::new(),
         }

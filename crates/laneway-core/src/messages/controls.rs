@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::{GiveBack, JobId, Keep, NewLog, Recipient, RestoredJob, Sleep};
+use super::jobs::{Append, GiveBack, JobId, Keep, NewLog, Recipient, RestoredJob, Sleep};
 use super::settlement::Settlement;
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
@@ -161,6 +161,10 @@ pub enum ControlOp {
     StoreLogs(Vec<NewLog>),
     /// The last form of a settle. Needs feature level 9.
     SettleWith(Settlement),
+    /// Stores output and memos of running jobs. Needs feature level 9, like the following one.
+    Append(Vec<Append>),
+    /// Deletes the memos of a job that has ended, whichever queue it has. The reply is that of `Cancel`.
+    ForgetMemos(JobId),
 }
 
 /// One step of a purge that spares the messages in flight.

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{CONTROLLED_MAX, Unchanged};
-use super::jobs::{RECORDS_MAX, SleepError};
+use super::jobs::{AppendError, RECORDS_MAX, SleepError};
 use super::workflows::WorkflowReply;
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
 use crate::ids::{LaneId, Offset, ParseIdError, hex_digits, write_hex};
@@ -39,6 +39,8 @@ pub enum MessageReply {
     /// The messages that were deleted, and where the purge continues.
     #[doc(hidden)]
     PurgedWaiting(u64, Option<Position>),
+    #[doc(hidden)]
+    Appended(Vec<Result<(), AppendError>>),
 }
 
 /// Why a command changed nothing.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controls::{ControlState, Controls, KeyRate, SlotKey};
 use super::jobs::{
-    DormantPack, JobDetails, JobId, JobPack, JobRecord, JobStart, PackId, RecordPack, SleepState,
+    DormantPack, JobDetails, JobId, JobLists, JobPack, JobRecord, JobStart, PackId, RecordPack, SleepState,
     StoredAttempts,
 };
 use super::workflows::{Workflow, WorkflowId};
@@ -105,6 +105,8 @@ pub enum MessageKey {
     FreeCancels,
     #[doc(hidden)]
     RecordPack(PackId),
+    #[doc(hidden)]
+    JobLists(JobId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -164,6 +166,8 @@ pub enum MessageRow {
     FreeCancels,
     #[doc(hidden)]
     RecordPack(Box<RecordPack>),
+    #[doc(hidden)]
+    JobLists(Box<JobLists>),
 }
 
 /// A queue in one partition.

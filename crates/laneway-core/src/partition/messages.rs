@@ -52,7 +52,7 @@ use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
-use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobPack, JobRecord, PackId, RecordPack};
+use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobLists, JobPack, JobRecord, PackId, RecordPack};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation, Position,
@@ -91,6 +91,7 @@ pub struct MessageTables {
     packs: BTreeMap<u32, Box<JobPack>>,
     record_packs: BTreeMap<PackId, Box<RecordPack>>,
     dormant: BTreeMap<u32, Box<DormantPack>>,
+    lists: BTreeMap<JobId, Box<JobLists>>,
     has_raised_limits: bool,
     has_free_cancels: bool,
     /// Derived: the weight of all corrected payloads.

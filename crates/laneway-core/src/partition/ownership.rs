@@ -124,7 +124,10 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         Operation::Control(ControlOp::StoreLogs(logs)) => {
             logs.iter().all(|log| owns(log.receipt.position.lane.slot()))
         }
-        Operation::Control(ControlOp::Wake(id, _)) => owns(id.slot()),
+        Operation::Control(ControlOp::Append(appends)) => {
+            appends.iter().all(|it| owns(it.receipt.position.lane.slot()))
+        }
+        Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id)) => owns(id.slot()),
         Operation::Control(ControlOp::Cancel(position)) => owns(position.lane.slot()),
         Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers
             .iter()

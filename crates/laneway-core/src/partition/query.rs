@@ -355,6 +355,7 @@ impl PartitionMachine {
     pub fn heads(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
         self.lane_heads()
             .chain(self.messages().heads())
+            .chain(self.messages().list_heads())
             .chain(self.tables.state.heads())
     }
 

@@ -131,7 +131,7 @@ impl PartitionMachine {
             | RowKey::Messages(MessageKey::Lane(lane) | MessageKey::Parking(lane)) => Some(lane.slot()),
             RowKey::Messages(MessageKey::Page(at) | MessageKey::Controls(at)) => Some(at.lane.slot()),
             RowKey::Messages(MessageKey::KeyRate(key) | MessageKey::Source(key)) => Some(key.slot),
-            RowKey::Messages(MessageKey::JobRecord(id)) => Some(id.slot()),
+            RowKey::Messages(MessageKey::JobRecord(id) | MessageKey::JobLists(id)) => Some(id.slot()),
             RowKey::Messages(MessageKey::Workflow(id)) => Some(id.slot()),
             RowKey::Messages(MessageKey::JobPack(number)) => Some(self.messages().pack_slot(number)),
             RowKey::Messages(MessageKey::RecordPack(id)) => Some(id.slot),

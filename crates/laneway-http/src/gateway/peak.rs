@@ -7,6 +7,7 @@ use std::collections::HashSet;
 
 use laneway_node::memory::{Peak, ProcessLimit};
 use laneway_node::{AckItem, Node, PushItem};
+use laneway_wire::queues::{APPEND_ENTRIES_MAX, BATCH_MAX};
 
 use super::Gateway;
 
@@ -20,6 +21,7 @@ const MESSAGE_BYTES: u64 = 600;
 const LANE_BYTES: u64 = 750;
 const NEW_QUEUE_BYTES: u64 = 4_000;
 const ACK_BYTES: u64 = 500;
+const ENTRY_BYTES: u64 = 400;
 const KEY_READ_BYTES: u64 = 1_000;
 const KEY_WRITE_BYTES: u64 = 2_000;
 
@@ -41,6 +43,11 @@ pub(super) fn parsing(body_bytes: usize, items: usize) -> u64 {
 /// A request with short lists and limited content.
 pub(crate) fn batch(body_bytes: usize) -> u64 {
     parsing(body_bytes, 0).max(body_bytes as u64 + 5 * body_bytes.min(CONTENT_BYTES_MAX) as u64)
+}
+
+/// An entry of an append may be as short as `{},`.
+pub(crate) fn append(body_bytes: usize) -> u64 {
+    batch(body_bytes) + (body_bytes / 3).min(BATCH_MAX * APPEND_ENTRIES_MAX) as u64 * ENTRY_BYTES
 }
 
 /// The replay of a dead letter with a new payload.

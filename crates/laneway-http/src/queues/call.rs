@@ -7,7 +7,8 @@ use laneway_node::access::Principal;
 use laneway_node::messages::{Error, ErrorCode, Messages, PageRequest, QueueKey, QueueRef, ResourceId};
 use laneway_node::spans::TraceParent;
 use laneway_wire::queues::{
-    BATCH_MAX, ErrorDetail, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_KEY_HEADER, PAGE_DEFAULT, PAGE_MAX,
+    APPEND_BYTES_MAX, BATCH_MAX, ErrorDetail, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_KEY_HEADER,
+    PAGE_DEFAULT, PAGE_MAX,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -49,6 +50,18 @@ impl Call {
     pub(crate) async fn reserve_for_edit(&mut self) -> Result<(), ApiError> {
         let peak = peak::edit(self.body.bytes.len());
         self.gateway.bodies.reserve_peak(&mut self.body, peak).await
+    }
+
+    /// For an append, which may have many short entries.
+    pub(super) async fn reserve_for_append(&mut self) -> Result<(), ApiError> {
+        let bytes = self.body.bytes.len();
+        if bytes > APPEND_BYTES_MAX {
+            return Err(ApiError::too_large_for("the body", bytes, APPEND_BYTES_MAX));
+        }
+        self.gateway
+            .bodies
+            .reserve_peak(&mut self.body, peak::append(bytes))
+            .await
     }
 
     /// Receives the request. Like an unknown field, a query parameter that is not in `parameters` is

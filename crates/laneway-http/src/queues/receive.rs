@@ -145,6 +145,7 @@ fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHint
     }
     hints.takes_reasons = level >= FeatureLevel::RELEASE_0_9;
     hints.can_watch = level >= FeatureLevel::RELEASE_0_9;
+    hints.keeps_output = level >= FeatureLevel::RELEASE_0_9;
     hints
 }
 
@@ -195,6 +196,7 @@ fn received_job(context: JobContext, queue: Option<&Queue>) -> wire::ReceivedJob
     job.sleeps = (context.sleeps > 0).then_some(context.sleeps);
     job.expiries = (context.expiries > 0).then_some(context.expiries);
     job.unique = context.is_unique;
+    [job.outputs, job.memos] = context.lengths.map(|length| (length > 0).then_some(length));
     job.woken = context.signal.is_some();
     job.signal = context.signal.as_deref().and_then(json::raw);
     job.workflow = context.workflow.map(|id| id.to_string());

@@ -164,7 +164,7 @@ pub(crate) async fn watch(gateway: Gateway, request: Request) -> Result<Response
     Ok(json::response(StatusCode::OK, &response))
 }
 
-fn text(value: Box<RawValue>) -> Bytes {
+pub(super) fn text(value: Box<RawValue>) -> Bytes {
     String::from(Box::<str>::from(value)).into()
 }
 
@@ -207,7 +207,7 @@ pub(super) fn results(
 }
 
 fn item_error(call: &Call, error: Error) -> wire::ErrorDetail {
-    // Only a result or a progress can be too large here, and neither is a message.
+    // Only the values of a job can be too large here, and they are no messages.
     let is_too_large = error.code == ErrorCode::MessageTooLarge;
     let mut detail = call.item_error("settle", error);
     if is_too_large {

@@ -26,7 +26,9 @@ fn is_essential(route: &Route) -> bool {
     let (method, path) = (route.operation.method, route.operation.path);
     match route.permission {
         Cluster | Keys | Monitor | Purge | RedrivesCancel => true,
-        Settle => path != "/api/v1/traces" && !path.ends_with("/watch"),
+        Settle => !["/traces", "/watch", "/append", "/memos"]
+            .iter()
+            .any(|end| path.ends_with(end)),
         QueuesUpdate if path.ends_with("/pause") || path.ends_with("/resume") => true,
         Permission::Send if path.ends_with("/cancel") => true,
         _ => method == "delete" || is_probe(path),

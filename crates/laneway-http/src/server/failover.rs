@@ -51,7 +51,7 @@ fn prefers_retry(route: &Route, headers: &HeaderMap) -> bool {
 /// such as an increment or a transaction, without applying it twice.
 pub(super) fn leaves_retries(route: &Route, headers: &HeaderMap) -> bool {
     let is_repeatable = match route.label {
-        "push" | "pop" | "ack" | "extend" | "receive" | "settle" => true,
+        "push" | "pop" | "ack" | "extend" | "receive" | "settle" | "append" => true,
         "send" => values(headers, IDEMPOTENCY_KEY_HEADER).next().is_some(),
         _ => false,
     };

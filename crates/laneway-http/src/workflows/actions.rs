@@ -36,7 +36,13 @@ pub(crate) async fn replay(gateway: Gateway, request: Request) -> Result<Respons
 }
 
 async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Response, ApiError> {
-    let (call, dry_run) = params::read_bulk(gateway, request, filter::PARAMETERS).await?;
+    let own: &[&str] = if action == JobAction::Replay {
+        &["forgetMemos"]
+    } else {
+        &[]
+    };
+    let (call, dry_run) = params::read_bulk(gateway, request, &[filter::PARAMETERS, own].concat()).await?;
+    let forgets = call.query.strict_flag("forgetMemos")?;
     // A filter finds jobs as a listing does. A mere sender can cancel only those whose ids it knows.
     call.caller().check(Permission::Peek)?;
     let (selection, cursor) = (filter::selection(&call).await?, call.query.text("cursor"));
@@ -49,6 +55,10 @@ async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Re
         .try_for_each(|name| call.caller().check_queue(name))?;
     if dry_run || jobs.count == 0 {
         return Ok(AuditNote::DryRun.on(response(jobs, 0)));
+    }
+    if forgets && let Err(error) = call.messages().forget_memos_of(&jobs).await {
+        let detail = " forgetting memos".to_owned();
+        return Ok(AuditNote::Changed { queue, detail }.on_v1_result(Err(error)));
     }
     let mut done = 0;
     let changed = match action {

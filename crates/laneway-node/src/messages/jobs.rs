@@ -10,6 +10,7 @@ pub(crate) mod errors;
 pub(crate) mod failures;
 pub(crate) mod find;
 pub(crate) mod list;
+pub(crate) mod lists;
 pub(crate) mod log;
 pub(crate) mod names;
 pub(crate) mod packs;

@@ -70,7 +70,9 @@ struct Work {
 impl Work {
     fn find(tables: &MessageTables, now: Stamps) -> Self {
         let mut work = Self {
-            trim: tables.needs_trim() || tables.has_expired_pack(now.wall),
+            trim: tables.needs_trim()
+                || tables.has_expired_pack(now.wall)
+                || tables.expired_lists(now.wall).is_some(),
             round: tables.needs_workflow_round(now.wall).then_some(now.wall),
             has_records: tables.has_records(),
             has_low_limits: tables.has_records() && tables.limit_factor() == 1,

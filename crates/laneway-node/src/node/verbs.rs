@@ -226,6 +226,8 @@ verbs! {
         187, level 8: messages::jobs::list::ListOpenJobs => replicas,
         188, level 8: messages::jobs::store_logs::ReadLog => replicas,
         189, level 9: messages::jobs::running::ReadRunning => replicas,
+        116, level 9: messages::jobs::lists::append::AppendEntries => replicas,
+        117, level 9: messages::jobs::lists::read::ReadList => replicas,
         197, level 7: messages::jobs::records::ReadLargeJob => replicas,
         198, level 7: messages::jobs::sleep::SleepJobs => replicas,
         199, level 7: messages::jobs::find::FindUnique => replicas,

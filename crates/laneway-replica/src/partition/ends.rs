@@ -58,6 +58,12 @@ pub fn key_id(key: &Key) -> u128 {
     xxh3_128(key.as_str().as_bytes())
 }
 
+/// The id under which everything is signalled that a job's followers are told.
+#[doc(hidden)]
+pub fn change_id(job: u128) -> u128 {
+    !job
+}
+
 impl Ends {
     /// Call before reading the record. A snapshot or split signals nothing, so also poll the record.
     pub fn watch(&self, id: u128) -> EndWatch<'_> {

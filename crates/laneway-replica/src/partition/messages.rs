@@ -240,6 +240,10 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             operation: Operation::Control(ControlOp::StoreLogs(logs)),
             ..
         } => ITEM_BYTES * logs.len(),
+        MessageCommand::Queue {
+            operation: Operation::Control(ControlOp::Append(appends)),
+            ..
+        } => ITEM_BYTES * appends.len(),
         MessageCommand::Queue { operation, .. } => {
             let receipts = operation
                 .as_settle()

@@ -12,7 +12,7 @@ use laneway_core::internal::state::{Kind, StateCommand};
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::Effect;
 
-use super::ends::key_id;
+use super::ends::{change_id, key_id};
 use super::{Running, occupancy};
 use crate::memory::policy::Level;
 use crate::ready::{Consumer, FEW, ReadyKey, ReadySink};
@@ -179,9 +179,16 @@ impl Running {
             } else if let Effect::Ended(id) = effect {
                 self.ready.has_unseen_end |= !self.handle.ends.signal(id);
                 self.ready.sink.ended(self.id, id);
+                self.signal_followers(id);
                 if self.driver.is_serving() {
                     self.handle.ends.note(self.machine.messages(), id);
                 }
+            } else if let Effect::JobChanged(id) = effect {
+                self.signal_followers(id);
+            } else if let Effect::JobEmitted(id) = effect {
+                self.signal_followers(id);
+                // Its followers may be on any replica.
+                self.ready.has_unseen_end = true;
             } else if let Effect::AttemptFailed(id, error) = effect {
                 if self.driver.is_serving() {
                     self.handle.ends.note_failure(self.machine.messages(), id, error);
@@ -200,6 +207,11 @@ impl Running {
                 self.ready.raised.insert(group_key(queue, &group));
             }
         }
+    }
+
+    fn signal_followers(&self, job: u128) {
+        self.handle.ends.signal(change_id(job));
+        self.ready.sink.ended(self.id, change_id(job));
     }
 
     /// Dormant lanes become ready without an effect each, so this checks those that a long poll waits for.

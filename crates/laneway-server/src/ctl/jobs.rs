@@ -2,6 +2,7 @@
 
 mod actions;
 mod delete;
+mod follow;
 mod holds;
 mod list;
 mod send;
@@ -44,11 +45,18 @@ pub(super) enum JobCommand {
         #[arg(long)]
         day: bool,
     },
-    /// Show a job's state, arguments, attempts, result and error.
+    /// Show a job's state, arguments, attempts, memos, result and error.
     #[command(alias = "show")]
     Get { id: String },
     /// Wait for a job's end, and show it. Exits 4 unless it succeeded, and 5 if --max-wait passes first.
     Wait(WaitArgs),
+    /// Print a job's events until its end: starts, output, progress and log. Exits 4 unless it succeeded.
+    Follow {
+        id: String,
+        /// Begin after the event with this id, as --json shows it.
+        #[arg(long, value_name = "EVENT")]
+        after: Option<String>,
+    },
     /// Show the job that holds a unique key.
     Find {
         queue: String,
@@ -75,7 +83,13 @@ pub(super) enum JobCommand {
     /// End the backoff of the jobs that match a filter. They keep their ids and their counts of attempts.
     RunNow(ActionArgs),
     /// Replay the dead jobs that match a filter. They keep their ids, and get all their attempts again.
-    Replay(ActionArgs),
+    Replay {
+        #[command(flatten)]
+        many: ActionArgs,
+        /// Delete their memos first, so that those calls run again.
+        #[arg(long)]
+        forget_memos: bool,
+    },
     /// Delete finished jobs with their results, to free memory and quota. A workflow's jobs go only with it.
     Delete {
         /// Only this job.
@@ -139,7 +153,7 @@ pub(super) struct Paging {
 impl JobCommand {
     pub(super) fn changes(&self) -> bool {
         match self {
-            Self::Cancel { many, .. } | Self::RunNow(many) | Self::Replay(many) => !many.dry_run,
+            Self::Cancel { many, .. } | Self::RunNow(many) | Self::Replay { many, .. } => !many.dry_run,
             Self::Delete { filter, .. } => !filter.dry_run,
             other => matches!(other, Self::Wake { .. } | Self::Send(_)),
         }
@@ -148,11 +162,26 @@ impl JobCommand {
     pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         let job = match self {
             Self::Send(args) => return args.run(client, json).await,
-            Self::Get { id } => client.job(id, Duration::ZERO).await?,
+            Self::Get { id } => {
+                let job = &client.job(id, Duration::ZERO).await?;
+                let holds = Holds::read(client, std::slice::from_ref(job), json).await;
+                let memos = follow::memos(client, job).await;
+                return shown(json, &follow::WithMemos { job, memos }, |it| {
+                    describe_job(it.job, &holds) + &follow::describe_memos(&it.memos)
+                });
+            }
+            Self::Follow { id, after } => return follow::follow(client, id, after.as_deref(), json).await,
             Self::Cancel { id: Some(id), .. } => client.cancel_job(id).await?,
             Self::Cancel { many, .. } => return many.run(JobAction::Cancel, client, json, yes).await,
             Self::RunNow(many) => return many.run(JobAction::RunNow, client, json, yes).await,
-            Self::Replay(many) => return many.run(JobAction::Replay, client, json, yes).await,
+            Self::Replay { many, forget_memos } => {
+                let action = if *forget_memos {
+                    JobAction::ReplayWithoutMemos
+                } else {
+                    JobAction::Replay
+                };
+                return many.run(action, client, json, yes).await;
+            }
             Self::Count(filter) => return actions::count(filter, client, json).await,
             Self::Find {
                 queue,

@@ -8,6 +8,7 @@
 mod delivery;
 mod details;
 mod jobs;
+mod lists;
 mod lockstep;
 mod moves;
 mod order;

@@ -136,7 +136,10 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             Operation::Control(ControlOp::StoreLogs(logs)) => {
                 logs.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
-            Operation::Control(ControlOp::Wake(id, _)) => vec![id.slot()],
+            Operation::Control(ControlOp::Append(appends)) => {
+                appends.iter().map(|it| of_receipt(&it.receipt)).collect()
+            }
+            Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id)) => vec![id.slot()],
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
             other => {

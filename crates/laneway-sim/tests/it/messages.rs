@@ -11,6 +11,7 @@ mod workflows;
 use std::collections::BTreeSet;
 
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::jobs::AppendError;
 use laneway_core::internal::workflows::WorkflowReply;
 use laneway_core::messages::{MessageReply, QueueType};
 use laneway_core::partition::{Limits, PartitionMachine};
@@ -210,6 +211,13 @@ fn workflows_match_the_model() {
 #[test]
 fn sleeping_jobs_match_the_model() {
     let wanted = [
+        "append Ok(())",
+        "append misplaced",
+        "append Err(Full)",
+        "append Err(NoJob)",
+        "append Err(OutputMissing)",
+        "append Err(Receipt(Expired))",
+        "append Err(Receipt(Superseded))",
         "sleep Ok(())",
         "sleep Err(Unsupported)",
         "sleep Err(Retry)",
@@ -297,6 +305,13 @@ fn kinds(reply: &MessageReply) -> Vec<String> {
         MessageReply::Workflow(WorkflowReply::Added(jobs)) => jobs
             .iter()
             .map(|(_, duplicate)| format!("workflow added {duplicate}"))
+            .collect(),
+        MessageReply::Appended(results) => results
+            .iter()
+            .map(|it| match it {
+                Err(AppendError::Misplaced(_)) => "append misplaced".into(),
+                other => format!("append {other:?}"),
+            })
             .collect(),
         MessageReply::Slept(results) => results.iter().map(|it| format!("sleep {it:?}")).collect(),
         MessageReply::PurgedWaiting(1.., Some(_)) => vec!["purged a part".into()],

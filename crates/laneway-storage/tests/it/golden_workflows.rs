@@ -552,3 +552,51 @@ fn storing_a_log_is_golden() {
     let stored = golden("job-log-1.bin", &encode(&operation));
     assert_eq!(decode(&stored).ok(), Some(operation));
 }
+
+#[test]
+fn output_and_memos_are_golden() {
+    let append = |kind| Append {
+        receipt: RECEIPT,
+        kind,
+        at: 3,
+        count: 4,
+        output_needed: 5,
+        block: Block { at: 6, bytes: 7 },
+    };
+    let refusals = [
+        AppendError::Receipt(ReceiptError::Superseded),
+        AppendError::NoJob,
+        AppendError::Misplaced(8),
+        AppendError::OutputMissing,
+        AppendError::Full,
+    ];
+    let commands = (
+        ControlOp::Append(vec![append(ListKind::Output), append(ListKind::Memos)]),
+        ControlOp::ForgetMemos(JobId(9)),
+        MessageReply::Appended(refusals.map(Err).into()),
+    );
+    let stored = golden("job-lists-1.bin", &encode(&commands));
+    assert_eq!(decode(&stored).ok(), Some(commands));
+
+    let list = |head, length, bytes| List { head, length, bytes };
+    let lists = JobLists {
+        base: LaneId(1 << 34),
+        queue: QueueId(2),
+        project: "p".into(),
+        output: list(0, 3, 4),
+        memos: list(5, 6, 7),
+        expires: Some(WallTime(8)),
+    };
+    assert_eq!(
+        [ListKind::Output, ListKind::Memos].map(|kind| lists.lane(kind).0),
+        [0x2000_0004_0000_0000, 0x3000_0004_0000_0000]
+    );
+    let row = (
+        RowKey::Messages(MessageKey::JobLists(JobId(9))),
+        Row::Messages(MessageRow::JobLists(Box::new(lists))),
+    );
+    assert_eq!(
+        decode(&golden("job-lists-row-1.bin", &encode(&row))).ok(),
+        Some(row)
+    );
+}

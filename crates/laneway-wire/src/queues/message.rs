@@ -177,6 +177,9 @@ pub struct WorkerHints {
     /// Every node has the route `/watch`. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_watch: bool,
+    /// Every node stores a job's output and memos. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_output: bool,
 }
 
 /// One delivery of a message.

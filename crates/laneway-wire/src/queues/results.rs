@@ -118,6 +118,12 @@ pub struct ReceivedJob {
     /// The value of that wake.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<Box<RawValue>>,
+    /// The length of its output, which is the place of this run's first entry. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outputs: Option<u32>,
+    /// How many memos earlier runs have stored. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memos: Option<u32>,
 }
 
 /// Body of a receive, which may carry acks.

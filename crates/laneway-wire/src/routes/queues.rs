@@ -5,12 +5,12 @@ use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::lookup::FoundMessage;
 use crate::queues::{
-    DeadLetterRequest, Deliveries, DetailedNackRequest, GroupLimitRequest, GroupPauseRequest, GroupRequest,
-    GroupSettings, JobAckRequest, JobBatch, JobBatchResponse, JobReceiveRequest, PeekedJobPage,
-    ProgressRequest, PurgeResponse, QueueGroupPage, QueueInfo, QueueInfoPage, QueueSettings, ReceiptsRequest,
-    RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled, SettleResponse, SleepRequest,
-    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, WatchRequest,
-    WatchResponse,
+    AppendRequest, DeadLetterRequest, Deliveries, DetailedNackRequest, GroupLimitRequest, GroupPauseRequest,
+    GroupRequest, GroupSettings, JobAckRequest, JobBatch, JobBatchResponse, JobReceiveRequest, MemoPage,
+    MemosRequest, PeekedJobPage, ProgressRequest, PurgeResponse, QueueGroupPage, QueueInfo, QueueInfoPage,
+    QueueSettings, ReceiptsRequest, RedriveOptions, ReleaseRequest, RescheduleRequest, Rescheduled,
+    SettleResponse, SleepRequest, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch,
+    SubscriptionSpec, WatchRequest, WatchResponse,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -92,6 +92,10 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Change visibility timeouts, and report the progress of jobs").body::<ProgressRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/watch" => queues::settle::watch, Settle, "watch",
         doc("Wait until one of these running jobs is cancelled").body::<WatchRequest>().json::<WatchResponse>();
+    post "/v1/queues/{id}/append" => queues::append::append, Settle, "append",
+        doc("Store output and memos of running jobs").body::<AppendRequest>().json::<SettleResponse>();
+    post "/v1/queues/{id}/memos" => queues::append::memos, Settle, "jobs",
+        doc("Read the memos of a running job").body::<MemosRequest>().json::<MemoPage>();
 
     post "/v1/queues/{id}/redrives" => queues::redrive::start, RedrivesStart, "redrive",
         doc("Start moving messages out of a dead-letter queue").body::<RedriveOptions>().created::<RedriveDetails>();

@@ -5,8 +5,8 @@ use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobNames, JobPage, MatchedJobs, SendJobRequest,
-    SendJobResponse, WakeRequest, Workflow, WorkflowPage, WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage,
+    MatchedJobs, SendJobRequest, SendJobResponse, WakeRequest, Workflow, WorkflowPage, WorkflowRequest,
 };
 
 const WAIT: Parameter = (
@@ -46,6 +46,19 @@ const DRY_RUN: Parameter = ("dryRun", Boolean, "Only counts.");
 const JOB_LISTING: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, LIMIT, CURSOR];
 const JOB_COUNT: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, CURSOR];
 const JOB_ACTION: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, DRY_RUN, CURSOR];
+const JOB_REPLAY: &[Parameter] = &[
+    QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, FORGET, DRY_RUN, CURSOR,
+];
+const FORGET: Parameter = (
+    "forgetMemos",
+    Boolean,
+    "Deletes the jobs' memos first, so that their calls run again.",
+);
+const AFTER: Parameter = (
+    "after",
+    Text,
+    "The id of the last event that was read. The header Last-Event-ID takes its place.",
+);
 const UNIQUE_KEY: &[Parameter] = &[
     ("uniqueKey", Text, "Required. The key."),
     ("groupId", Text, "The group that the job was sent with, if any."),
@@ -81,7 +94,7 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
     post "/v1/job-actions/run-now" => workflows::actions::run_now, RedrivesStart, "jobs",
         doc("End the backoff of a batch of matching jobs; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();
     post "/v1/job-actions/replay" => workflows::actions::replay, RedrivesStart, "jobs",
-        doc("Replay the dead letters of a batch of matching jobs; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();
+        doc("Replay the dead letters of a batch of matching jobs; also needs the peek permission").query(JOB_REPLAY).json::<MatchedJobs>();
     get "/v1/queues/{id}/job-names" => workflows::list::names, QueuesList, "jobs",
         doc("Get the counts, times and errors of the last hour's or day's jobs, by name").query(&[WINDOW]).json::<JobNames>();
     delete "/v1/jobs/{id}" => workflows::job::delete, Purge, "jobs",
@@ -90,6 +103,12 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
         doc("Delete a batch of finished jobs that are in no workflow").query(DELETION).json::<DeletedRecords>();
     get "/v1/jobs/{id}" => workflows::job::get, JobsRead, "jobs",
         doc("Get a job, or wait for its end").query(&[WAIT]).json::<Job>();
+    get "/v1/jobs/{id}/events" => workflows::events::follow, JobsRead, "events",
+        doc("Follow a job as server-sent events until its end; 204 after the end").query(&[AFTER]).events::<JobEvent>();
+    get "/v1/jobs/{id}/memos" => workflows::memos::list, JobsRead, "jobs",
+        doc("List a job's memos, without their values").query(&[CURSOR]).json::<JobMemoPage>();
+    delete "/v1/jobs/{id}/memos" => workflows::memos::forget, RedrivesStart, "jobs",
+        doc("Delete the memos of a job that has ended, so that a replay makes their calls again");
     post "/v1/jobs/{id}/cancel" => workflows::job::cancel, Send, "jobs",
         doc("Cancel a job, also while it runs").json::<Job>();
     post "/v1/jobs/{id}/wake" => workflows::job::wake, Send, "jobs",

@@ -29,6 +29,7 @@ impl MessageTables {
             MessageKey::KeyRate(key) => self.key_rates.contains_key(&key),
             MessageKey::Source(key) => self.sources.contains_key(&key),
             MessageKey::JobRecord(id) => self.records.contains_key(&id),
+            MessageKey::JobLists(id) => self.lists.contains_key(&id),
             MessageKey::Workflow(id) => self.workflows.contains_key(&id),
             MessageKey::JobPack(number) => self.packs.contains_key(&number),
             MessageKey::RecordPack(id) => self.record_packs.contains_key(&id),
@@ -80,6 +81,7 @@ impl MessageTables {
             MessageKey::JobPack(number) => MessageRow::JobPack(self.packs[&number].clone()),
             MessageKey::RecordPack(id) => MessageRow::RecordPack(self.record_packs[&id].clone()),
             MessageKey::DormantPack(number) => MessageRow::DormantPack(self.dormant[&number].clone()),
+            MessageKey::JobLists(id) => MessageRow::JobLists(self.lists[&id].clone()),
             MessageKey::Workflow(id) => MessageRow::Workflow(Box::new(self.workflows[&id].clone())),
         })
     }
@@ -144,6 +146,7 @@ impl MessageTables {
             {
                 self.workflows.insert(id, *row);
             }
+            (MessageKey::JobLists(id), MessageRow::JobLists(row)) => _ = self.lists.insert(id, row),
             (MessageKey::RaisedLimits, MessageRow::RaisedLimits) => self.has_raised_limits = true,
             (MessageKey::FreeCancels, MessageRow::FreeCancels) => self.has_free_cancels = true,
             (_, _) => return false,
@@ -203,6 +206,7 @@ impl MessageTables {
             MessageKey::KeyRate(key) => _ = self.key_rates.remove(&key),
             MessageKey::Source(key) => _ = self.sources.remove(&key),
             MessageKey::JobRecord(id) => _ = self.records.remove(&id),
+            MessageKey::JobLists(id) => _ = self.lists.remove(&id),
             MessageKey::Workflow(id) => _ = self.workflows.remove(&id),
             MessageKey::JobPack(number) => _ = self.packs.remove(&number),
             MessageKey::RecordPack(id) => _ = self.record_packs.remove(&id),
@@ -252,6 +256,7 @@ impl MessageTables {
             .chain(raised.filter(|_| self.has_raised_limits && after < raised))
             .chain(free.filter(|_| self.has_free_cancels && after < free))
             .chain(keys!(&self.record_packs, MessageKey::RecordPack))
+            .chain(keys!(&self.lists, MessageKey::JobLists))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
@@ -295,6 +300,7 @@ impl MessageTables {
         }
         self.index_controls()?;
         self.index_records()?;
+        self.index_lists()?;
         self.index_parking()
     }
 

@@ -61,6 +61,8 @@ impl Engine<'_> {
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_jobs(queue, &sleeps)),
             ControlOp::Wake(id, signal) => return Ok(self.signal_job(queue, id, signal)),
+            ControlOp::Append(appends) => return Ok(self.append_entries(queue, &appends)),
+            ControlOp::ForgetMemos(id) => return Ok(self.forget_memos(id)),
             ControlOp::StoreLogs(logs) => return Ok(self.store_logs(queue, &logs)),
             ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
             ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),

@@ -13,6 +13,7 @@ use super::MessageTables;
 use super::controls::index::ControlIndex;
 use super::controls::keys::KeyIndex;
 use super::jobs::index::JobIndex;
+use super::jobs::lists::ListIndex;
 use super::order::{OrderIndex, OrderSummary};
 use super::page::is_hole;
 use super::stuck::{StuckIndex, StuckSummary};
@@ -34,6 +35,7 @@ pub(super) struct Index {
     /// When each per-key rate limit next refills.
     pub(super) key_deadlines: BTreeSet<(LeaseTime, SlotKey)>,
     pub(super) jobs: JobIndex,
+    pub(super) lists: ListIndex,
     pub(super) steps: StepIndex,
 }
 

@@ -10,6 +10,7 @@ mod dormant;
 pub(super) mod index;
 mod lifecycle;
 mod list;
+pub(super) mod lists;
 mod log;
 mod packs;
 mod query;
@@ -73,7 +74,9 @@ impl Engine<'_> {
     /// Its message, if it still has one, stays as a plain message.
     pub(super) fn remove_record(&mut self, id: JobId) {
         self.wake_job(id);
-        for offset in self.take_record(id).frames() {
+        let record = self.take_record(id);
+        self.outlive_record(id, &record);
+        for offset in record.frames() {
             self.values().release(id.slot(), offset);
         }
     }

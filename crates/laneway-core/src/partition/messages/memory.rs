@@ -58,6 +58,9 @@ const SLEEP_BYTES: u64 = 64;
 /// What a further failed attempt adds to a job's record and history, with a shortened error.
 const RETRY_BYTES: u64 = 512;
 
+/// The row of a job's output and memos, with its index entries and the heads of its lanes.
+const LISTS_BYTES: u64 = 320;
+
 /// A pack with its index entries, without its jobs.
 const PACK_BYTES: u64 = 384;
 
@@ -100,6 +103,7 @@ impl WeighedKey for MessageKey {
             | Self::Workflow(_)
             | Self::JobPack(_)
             | Self::RecordPack(_)
+            | Self::JobLists(_)
             | Self::DormantPack(_) => RowKind::Jobs,
         }
     }
@@ -155,6 +159,10 @@ impl MessageTables {
             MessageKey::RecordPack(id) => self.record_packs.get(&id).map_or_else(Weight::default, |pack| {
                 let bytes = PACK_BYTES + count(pack.summary.filter.bytes() + pack.deleted.len());
                 Weight::of_queue(pack.queue, Stage::Finished, bytes)
+            }),
+            MessageKey::JobLists(id) => self.lists.get(&id).map_or_else(Weight::default, |lists| {
+                let stage = lists.expires.map_or(Stage::Started, |_| Stage::Finished);
+                Weight::of_queue(lists.queue, stage, LISTS_BYTES + count(lists.project.len()))
             }),
             MessageKey::DormantPack(number) => self
                 .dormant
@@ -356,6 +364,13 @@ impl MessageCommand {
             Operation::Control(ControlOp::Wake(..)) => {
                 Growth::Urgent(RECORD_BYTES + DETAILS_BYTES + SLEEP_BYTES)
             }
+            // Only a list's first entries can add a row.
+            Operation::Control(ControlOp::Append(appends)) => {
+                match appends.iter().filter(|append| append.at == 0).count() {
+                    0 => Growth::None,
+                    new => Growth::Urgent(LISTS_BYTES * count(new)),
+                }
+            }
             Operation::Intervene(actions) => intervention_growth(actions),
             // These deliver, move or delete messages that are stored.
             Operation::Receive(_)
@@ -381,6 +396,7 @@ impl MessageCommand {
                 | ControlOp::Supersede
                 | ControlOp::Sleep(_)
                 | ControlOp::StoreLogs(_)
+                | ControlOp::ForgetMemos(_)
                 | ControlOp::PurgeWaiting(_)
                 | ControlOp::PurgeGroup(..)
                 | ControlOp::Retention(_)

@@ -102,11 +102,13 @@ impl PartitionMachine {
         }
     }
 
-    /// Like [`Self::retained_span`], and also for the lanes that hold the state store's values.
+    /// Like [`Self::retained_span`], and also for the lanes that hold values and the lists of jobs.
     #[doc(hidden)]
     pub fn payload_span(&self, lane: LaneId) -> Option<(Offset, Offset)> {
         if lane != value_lane(lane.slot()) {
-            return self.retained_span(lane);
+            return self
+                .retained_span(lane)
+                .or_else(|| self.messages().list_span(lane));
         }
         let state = self.tables.state.slots.get(&lane.slot())?;
         Some((state.head, state.tail))

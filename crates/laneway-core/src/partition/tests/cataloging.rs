@@ -52,6 +52,8 @@ fn groups_start_where_they_say() {
         Effect::QueueGone { .. }
         | Effect::MessagesReady { .. }
         | Effect::Ended(_)
+        | Effect::JobChanged(_)
+        | Effect::JobEmitted(_)
         | Effect::AttemptFailed(..)
         | Effect::DormantReady { .. } => panic!(),
     });

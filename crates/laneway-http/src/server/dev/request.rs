@@ -85,14 +85,14 @@ fn classify(method: &str, path: &str) -> Option<(RequestKind, Option<String>)> {
                 "v1",
                 "queues",
                 queue,
-                "start" | "nack" | "dead-letter" | "release" | "sleep" | "visibility",
+                "start" | "nack" | "dead-letter" | "release" | "sleep" | "visibility" | "append",
             ],
         )
         | ("PATCH" | "DELETE", ["v1", "queues", queue, "messages", _]) => (Write, Some(queue)),
         ("POST", ["api", "v1", "fetch"])
         | ("GET", ["api", "v1", "kv" | "timers", ..] | ["v1", "jobs" | "workflows", _, ..])
         | ("GET", ["v1", "queues", _, "unique-job"])
-        | ("POST", ["api", "v1", "kv", "wait"] | ["v1", "queues", _, "watch"]) => (Read, None),
+        | ("POST", ["api", "v1", "kv", "wait"] | ["v1", "queues", _, "watch" | "memos"]) => (Read, None),
         ("POST" | "PUT" | "DELETE", ["api", "v1", "kv" | "locks" | "timers" | "lease", ..])
         | ("POST", ["streams", "v1", ..] | ["v1", "jobs", _, "cancel" | "wake"]) => (Write, None),
         _ => return None,

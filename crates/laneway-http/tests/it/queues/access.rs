@@ -51,6 +51,8 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
             "jobs" => json!({"name": "n"}),
             "start" | "ack" | "nack" | "release" | "dead-letter" | "watch" => json!({"receipts": ["r"]}),
             _ if path.contains("/groups/") => json!({"groupId": "g"}),
+            "append" => json!({"receipts": [{"receipt": "r", "at": 0}]}),
+            "memos" => json!({"receipt": "r"}),
             "sleep" => json!({"receipts": [{"receipt": "r", "delay": 1}]}),
             "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),
             _ if is_message && operation.method == "patch" => json!({"delay": 1}),

@@ -64,7 +64,7 @@ impl JobAction {
 /// A job as it was listed for an action.
 #[derive(Debug)]
 pub(crate) struct Target {
-    id: JobId,
+    pub(crate) id: JobId,
     end: Option<(WallTime, JobEnd)>,
     /// Where its message is, or for a replay its dead letter.
     pub(crate) queue: Arc<Queue>,

@@ -52,6 +52,9 @@ pub struct JobContext {
     /// The gateway sets it.
     #[serde(skip)]
     pub is_unique: bool,
+    /// The lengths of its output and of its memos.
+    #[serde(skip)]
+    pub lengths: [u32; 2],
 }
 
 impl JobContext {
@@ -69,6 +72,9 @@ const LEVEL_7: &str = "7";
 /// The same for feature level 8.
 const LEVEL_8: &str = "8";
 
+/// The same for feature level 9.
+const LEVEL_9: &str = "9";
+
 /// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved
 /// name.
 impl Serialize for Delivered {
@@ -85,7 +91,9 @@ impl Serialize for Delivered {
             job.sleeps,
             &job.signal,
         );
-        let (data_type, value) = if job.expiries > 0 {
+        let (data_type, value) = if job.lengths != [0; 2] {
+            (LEVEL_9, codec::encode(&(level_7, job.expiries, job.lengths)))
+        } else if job.expiries > 0 {
             (LEVEL_8, codec::encode(&(level_7, job.expiries)))
         } else if job.unstarted > 0 || job.sleeps > 0 || job.signal.is_some() {
             (LEVEL_7, codec::encode(&level_7))
@@ -109,7 +117,13 @@ impl<'de> Deserialize<'de> for Delivered {
         let attributes = &mut received.message.attributes;
         let last = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME);
         let job = last.and_then(|last| {
+            let mut lengths = [0; 2];
             let (level_7, expiries) = match last.data_type.as_deref() {
+                Some(LEVEL_9) => {
+                    let (level_7, expiries);
+                    (level_7, expiries, lengths) = codec::decode(&last.value).ok()?;
+                    (level_7, expiries)
+                }
                 Some(LEVEL_8) => codec::decode(&last.value).ok()?,
                 Some(LEVEL_7) => (codec::decode(&last.value).ok()?, 0),
                 Some(DETAILED) => {
@@ -126,6 +140,7 @@ impl<'de> Deserialize<'de> for Delivered {
                 sleeps,
                 signal,
                 expiries,
+                lengths,
                 ..job
             })
         });
@@ -152,7 +167,8 @@ impl Leader<'_> {
             for (at, position) in tagged {
                 let id = tables.job_id_at(queue, position);
                 if let Some(job) = id.and_then(|id| tables.job_view(id, now.wall)) {
-                    indexes.push(at);
+                    let lists = tables.job_lists(job.id);
+                    indexes.push((at, lists.map_or([0; 2], |it| [it.output.length, it.memos.length])));
                     jobs.push(job);
                 } else if tables.message_at(queue, position).is_none() {
                     gone.push(at);
@@ -168,7 +184,7 @@ impl Leader<'_> {
         let level = feature_level(self.replicas);
         let contexts = indexes.into_iter().zip(jobs).map(
             |(
-                at,
+                (at, lengths),
                 JobStatus {
                     job,
                     progress,
@@ -190,6 +206,7 @@ impl Leader<'_> {
                     unstarted: count_unstarted(timeline(FeatureLevel::RELEASE_0_7), receives),
                     expiries: count_expiries(timeline(FeatureLevel::RELEASE_0_8)),
                     is_unique: false,
+                    lengths,
                     sleeps: job.record.sleep_state().sleeps,
                     signal,
                     step: job.step,

@@ -104,5 +104,6 @@ fn has_work_due(running: &Running, now: WallTime) -> bool {
             .any(|queue| messages.has_superseded(queue.queue_id(), now))
         || messages.needs_workflow_round(now)
         || messages.has_expired_pack(now)
+        || messages.expired_lists(now).is_some()
         || running.has_trims_due()
 }

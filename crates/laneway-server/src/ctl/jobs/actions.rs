@@ -68,6 +68,7 @@ impl ActionArgs {
         let (verb, past, what) = match action {
             JobAction::RunNow => ("end", "ended", "job backoff(s)"),
             JobAction::Replay => ("replay", "replayed", "dead job(s)"),
+            JobAction::ReplayWithoutMemos => ("replay", "replayed", "dead job(s) without their memos"),
             _ => ("cancel", "cancelled", "job(s)"),
         };
         let (mut query, bar) = (self.filter.query(), terminal::progress_of("jobs", None));

@@ -142,6 +142,8 @@ impl MessageModel {
             }
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_all(queue, &sleeps)),
             ControlOp::Wake(job, signal) => return Ok(self.wake(queue, job, signal)),
+            ControlOp::Append(appends) => return Ok(self.append_entries(queue, &appends)),
+            ControlOp::ForgetMemos(job) => return Ok(self.forget_memos(job)),
             ControlOp::StoreLogs(logs) => return Ok(self.store_logs(queue, &logs)),
             ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
             ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),

@@ -11,7 +11,7 @@ use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{BundleId, Offset, PartitionId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::{JobFilter, JobId, Located, PackFrame, PackId, PastAttempts, Signal};
+use laneway_core::internal::jobs::{JobFilter, JobId, JobLists, Located, PackFrame, PackId, PastAttempts, Signal};
 use laneway_core::internal::state::{
     LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
@@ -22,6 +22,7 @@ use laneway_core::reply::{BundleEnd, Effect, Outcome, Pushed, Reply, StoreChange
 use laneway_core::slots::Split;
 use laneway_core::time::Stamps;
 
+use super::lists::ListStore;
 use super::sleep::Sleeper;
 use super::{Choices, MessageModel};
 use crate::model::history::check_history;
@@ -41,6 +42,7 @@ pub struct Lockstep {
     attempts: BTreeMap<JobId, PastAttempts>,
     /// The record packs that [`Self::store_pack`] has written.
     frames: BTreeMap<PackId, PackFrame>,
+    lists: ListStore,
 }
 
 impl Lockstep {
@@ -53,6 +55,7 @@ impl Lockstep {
             values: BTreeMap::new(),
             attempts: BTreeMap::new(),
             frames: BTreeMap::new(),
+            lists: ListStore::default(),
         }
     }
 
@@ -84,9 +87,11 @@ impl Lockstep {
         self.machine.apply(Command::Split(split));
         let slots = split.table();
         let model = self.model.split_off(|slot| slots.owner(slot) == split.child);
+        let lists = self.lists.split_off(|slot| slots.owner(slot) == split.child);
         Ok(Self {
             machine,
             model,
+            lists,
             values: self.values.clone(),
             attempts: self.attempts.clone(),
             frames: self.frames.clone(),
@@ -244,6 +249,7 @@ impl Lockstep {
     /// Notes the stored values, and checks that the waiters of all that has ended are woken.
     fn observe(&mut self, outcome: &Outcome) {
         for change in &outcome.changes {
+            self.lists.observe(change);
             if let StoreChange::Stored {
                 lane,
                 offset_first: offset,
@@ -321,6 +327,7 @@ impl Lockstep {
         for id in self.model.records.keys() {
             self.compare_record(*id)?;
         }
+        self.lists.compare(&self.machine, &self.model)?;
         self.compare_listing()?;
         self.compare_packed_workflows()?;
         self.compare_workflows()
@@ -600,6 +607,7 @@ fn stored_by(outcome: &Outcome) -> Choices {
             ..
         } = *change
             && lane != value_lane(lane.slot())
+            && JobLists::base_of(lane).is_none()
         {
             let offsets = (0..count).map(|at| offset_first.plus(at.into()));
             choices
@@ -610,7 +618,7 @@ fn stored_by(outcome: &Outcome) -> Choices {
     choices
 }
 
-fn same<T: Debug + PartialEq>(what: &str, engine: T, model: T) -> Result<(), String> {
+pub(super) fn same<T: Debug + PartialEq>(what: &str, engine: T, model: T) -> Result<(), String> {
     if engine == model {
         return Ok(());
     }

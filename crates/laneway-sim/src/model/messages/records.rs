@@ -14,6 +14,7 @@ use laneway_core::messages::{
 };
 use laneway_core::time::WallTime;
 
+use super::lists::Lists;
 use super::sleep::Sleeper;
 use super::{Message, MessageModel};
 
@@ -33,6 +34,7 @@ pub(super) struct Record {
     /// That of its workflow, once it is packed.
     pub(super) expires: Option<WallTime>,
     pub(super) sleep: Sleeper,
+    pub(super) lists: Lists,
 }
 
 impl Record {
@@ -67,6 +69,7 @@ impl Record {
             is_on_disk: false,
             expires: None,
             sleep: Sleeper::default(),
+            lists: Lists::default(),
         }
     }
 

@@ -118,6 +118,7 @@ impl Engine<'_> {
             );
             self.edit_start(id, |start| start.is_pending = is_pending);
             self.deliver_signal(id);
+            self.effects.push(Effect::JobChanged(id.0));
         }
     }
 

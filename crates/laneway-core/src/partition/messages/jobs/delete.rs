@@ -107,10 +107,12 @@ impl Engine<'_> {
         let record = self.tables.stored_job(id);
         if record.is_some_and(|record| self.tables.is_deletable(&record, age_seconds, self.now.wall)) {
             self.remove_record(id);
+            self.remove_lists(id);
         } else if let Some(packed) = self.tables.live_packed(id, self.now.wall)
             && is_old_enough(Some(packed.job.ended), age_seconds, self.now.wall)
         {
             self.remove_packed(id);
+            self.remove_lists(id);
         }
     }
 

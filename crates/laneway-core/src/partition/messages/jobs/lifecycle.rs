@@ -130,6 +130,7 @@ impl Engine<'_> {
             Some(None) => self.remove_record(id),
             None => self.remove_packed(id),
         }
+        self.remove_lists(id);
         record.details = keep
             .options()
             .map(|options| self.new_details(slot, options, row.due));
@@ -229,6 +230,9 @@ impl Engine<'_> {
             old = value.replace(offset);
             record.value_bytes[usize::from(is_result)] = block.bytes;
         });
+        if !is_result {
+            self.effects.push(Effect::JobChanged(id.0));
+        }
         if let Some(old) = old {
             self.values().release(id.slot(), old);
         }

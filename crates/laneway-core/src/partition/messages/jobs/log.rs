@@ -5,6 +5,7 @@ use crate::ids::{Offset, QueueId};
 use crate::messages::jobs::{JobId, LogGap, NewLog};
 use crate::messages::{MessageReply, Receipt, ReceiptError};
 use crate::partition::messages::Engine;
+use crate::reply::Effect;
 
 impl Engine<'_> {
     pub(crate) fn store_logs(&mut self, queue: QueueId, logs: &[NewLog]) -> MessageReply {
@@ -81,6 +82,7 @@ impl Engine<'_> {
             (details.arguments, details.argument_bytes) = (frame, log.block.bytes);
         });
         self.values().release(id.slot(), log.replaces);
+        self.effects.push(Effect::JobChanged(id.0));
         Ok(())
     }
 }

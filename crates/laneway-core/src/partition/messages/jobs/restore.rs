@@ -38,6 +38,7 @@ impl Engine<'_> {
             details: Some(self.new_details(job.id.slot(), &job.options, now)),
             ..self.new_record(job.queue, job.sent, job.seed)
         };
+        self.remove_lists(job.id);
         self.insert_record(job.id, record);
     }
 }

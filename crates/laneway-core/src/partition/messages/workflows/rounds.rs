@@ -23,6 +23,9 @@ impl Engine<'_> {
             } else if let Some(id) = self.tables.expired_job(now) {
                 self.remove_record(id);
                 1
+            } else if let Some(id) = self.tables.expired_lists(now) {
+                self.remove_lists(id);
+                1
             } else if let Some(number) = self.tables.expired_pack(now) {
                 self.remove_pack(number);
                 budget.min(PACK_JOBS_MAX / 4)

@@ -1,0 +1,95 @@
+//! A job's output and memos, and the stored form of their entries. They need feature level 9.
+
+pub(crate) mod append;
+pub(crate) mod cursor;
+pub(crate) mod follow;
+pub(crate) mod memos;
+pub(crate) mod read;
+
+use bytes::Bytes;
+use laneway_core::internal::jobs::Attempt;
+use laneway_raft::FeatureLevel;
+use serde::{Deserialize, Serialize};
+
+use crate::api::RequestError;
+use crate::messages::{Messages, WallTime};
+
+/// The first place of some output, and the place after its last.
+pub type Span = [u32; 2];
+
+/// Variants are only added at the end, each with a feature level.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Entry {
+    Value(Bytes),
+    /// Earlier values of the output. The spans cover no other `Repeat`, or it is skipped.
+    Repeat(Vec<Span>),
+    Memo {
+        key: String,
+        value: Bytes,
+        /// What its call has emitted.
+        output: Vec<Span>,
+    },
+}
+
+/// One delivery of a job. Later ones are greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Run {
+    pub started: WallTime,
+    pub attempt: u32,
+}
+
+impl Run {
+    fn of(attempt: &Attempt) -> Self {
+        Self {
+            started: attempt.started,
+            attempt: attempt.number,
+        }
+    }
+
+    /// The leader stores it as the transaction id of each entry's frame, whose payload the gateway has sealed.
+    fn to_frame_id(self) -> String {
+        format!("{:x}.{:x}", self.attempt, self.started.0)
+    }
+
+    fn from_frame_id(text: &str) -> Option<Self> {
+        let (attempt, started) = text.split_once('.')?;
+        Some(Self {
+            started: WallTime(u64::from_str_radix(started, 16).ok()?),
+            attempt: u32::from_str_radix(attempt, 16).ok()?,
+        })
+    }
+}
+
+impl Messages {
+    async fn require_lists(&self) -> Result<(), RequestError> {
+        let what = "a job's memos, output or events";
+        Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_9, what)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use laneway_storage::codec;
+
+    use super::*;
+
+    #[test]
+    fn stored_form_of_an_entry_never_changes() {
+        let memo = Entry::Memo {
+            key: "k".to_owned(),
+            value: "7".into(),
+            output: vec![[2, 3]],
+        };
+        assert_eq!(codec::encode(&Entry::Value("7".into())), b"\x01\0\x017");
+        assert_eq!(codec::encode(&Entry::Repeat(vec![[2, 3]])), [1, 1, 1, 2, 3]);
+        assert_eq!(codec::encode(&memo), b"\x01\x02\x01k\x017\x01\x02\x03");
+        let run = Run {
+            started: WallTime(255),
+            attempt: 16,
+        };
+        assert_eq!(
+            (run.to_frame_id(), Run::from_frame_id("10.ff")),
+            ("10.ff".to_owned(), Some(run))
+        );
+    }
+}

@@ -1,0 +1,112 @@
+//! `laneway ctl job follow`, and the memos in `job get`.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use laneway_client::wire::workflows::{Job, JobEvent, JobEventKind, JobMemo, JobState};
+use laneway_client::{Client, ClientError};
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+use super::one_line;
+use crate::ctl::printed;
+use crate::ctl::retry::{POLL_INTERVAL, retrying};
+use crate::ctl::table::Table;
+use crate::ctl::terminal::{self, Exit};
+
+/// A node writes something at least every five seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+pub(super) async fn follow(client: &Client, id: &str, after: Option<&str>, json: bool) -> Result<String> {
+    let mut last = after.map(str::to_owned);
+    // The first request is not retried, so that a wrong address fails at once.
+    let mut opened = client.job_events(id, after).await?;
+    while let Some(mut stream) = opened {
+        // A quiet job looks like a silent node here, and costs only another connection.
+        while let Ok(Ok(Some(event))) = timeout(SILENCE_MAX, stream.next()).await {
+            let line = if json {
+                terminal::json_line(&event)?
+            } else {
+                describe(&event)
+            };
+            if let failed @ Err(_) = terminal::print(&line) {
+                return printed(failed).map(|()| String::new());
+            }
+            match event.state {
+                Some(JobState::Succeeded) => return Ok(String::new()),
+                Some(state) => bail!(Exit::Unsuccessful(state.as_str())),
+                None => last = Some(event.id),
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+        opened = retrying(|| client.job_events(id, last.as_deref())).await?;
+    }
+    Ok(String::new())
+}
+
+fn describe(event: &JobEvent) -> String {
+    let value = || one_line(event.value.as_deref()).unwrap_or_else(|| "null".to_owned());
+    let text = match event.kind {
+        JobEventKind::Start => format!(
+            "attempt {} at {}",
+            event.attempt.unwrap_or_default(),
+            event.at.as_deref().unwrap_or_default()
+        ),
+        JobEventKind::Log => event.text.clone().unwrap_or_default(),
+        JobEventKind::End => {
+            let state = event.state.map(|state| state.as_str().to_owned());
+            let parts = [state, one_line(event.result.as_deref()), event.error.clone()];
+            Vec::from_iter(parts.into_iter().flatten()).join(" ")
+        }
+        _ => value(),
+    };
+    let kind = if event.repeated {
+        "repeat"
+    } else {
+        event.kind.as_str()
+    };
+    format!("{kind:<9}{}\n", text.replace('\n', "\n         "))
+}
+
+/// A job as `job get` shows it.
+#[derive(Serialize)]
+pub(super) struct WithMemos<'a> {
+    #[serde(flatten)]
+    pub(super) job: &'a Job,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) memos: Vec<JobMemo>,
+}
+
+/// The rest of a job stays readable if this fails, as it does without the key of its memos.
+pub(super) async fn memos(client: &Client, job: &Job) -> Vec<JobMemo> {
+    let (mut all, mut cursor) = (Vec::new(), None);
+    loop {
+        let page = match client.job_memos(&job.id, cursor.as_deref()).await {
+            // The broker is too old to have any.
+            Err(ClientError::Refused(refusal)) if matches!(refusal.status, 404 | 409) => break,
+            Err(error) => {
+                terminal::note(&format!("the job's memos cannot be listed: {error}"));
+                break;
+            }
+            Ok(page) => page,
+        };
+        all.extend(page.memos);
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    all
+}
+
+pub(super) fn describe_memos(memos: &[JobMemo]) -> String {
+    if memos.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(["MEMO", "STORED AT", "ATTEMPT", "BYTES"]);
+    for memo in memos {
+        let (attempt, bytes) = (memo.attempt.to_string(), memo.bytes.to_string());
+        table.row([memo.key.clone(), memo.stored_at.clone(), attempt, bytes]);
+    }
+    format!("\n{table}")
+}
