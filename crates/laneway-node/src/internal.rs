@@ -129,7 +129,7 @@ pub mod jobs {
     pub use crate::messages::jobs::lists::cursor::EventId;
     pub use crate::messages::jobs::lists::follow::{Follower, JobEvent};
     pub use crate::messages::jobs::lists::memos::Memo;
-    pub use crate::messages::jobs::lists::{Entry, Run};
+    pub use crate::messages::jobs::lists::{Entry, Run, Span};
     pub use crate::messages::jobs::log::{JobLog, LogLine};
     pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};

@@ -97,11 +97,9 @@ impl MessageCommand {
                 lanes.chain(arguments).collect()
             }
             Operation::Control(ControlOp::Report(_, values)) => values.iter_mut().flatten().collect(),
-            Operation::Control(ControlOp::SettleWith(settlement)) => settlement
-                .parts
-                .iter_mut()
-                .filter_map(SettlePart::block_mut)
-                .collect(),
+            Operation::Control(ControlOp::SettleWith(it)) => {
+                it.parts.iter_mut().filter_map(SettlePart::block_mut).collect()
+            }
             Operation::Control(ControlOp::Sleep(sleeps)) => {
                 let copies = sleeps.iter_mut().filter_map(|sleep| sleep.copy.as_mut());
                 copies.map(|copy| &mut copy.block).collect()

@@ -140,6 +140,16 @@ impl Client {
         Some(answer)
     }
 
+    /// Waits until this text has arrived, and leaves the answer unread.
+    pub(crate) async fn wait_for(&mut self, text: &str) {
+        let arrival = async {
+            while find(&self.unread, text.as_bytes()).is_none() {
+                assert!(self.read_more().await, "cut off before {text:?}");
+            }
+        };
+        timeout(PATIENCE, arrival).await.expect(text);
+    }
+
     /// A body whose length nobody knew beforehand.
     async fn chunks(&mut self) -> Vec<u8> {
         let mut body = Vec::new();

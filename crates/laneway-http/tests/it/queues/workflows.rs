@@ -7,6 +7,7 @@ mod log;
 mod named;
 mod operations;
 mod outcomes;
+mod output;
 mod prefetch;
 mod send;
 mod sleep;
@@ -437,10 +438,18 @@ async fn results_and_progress_of_an_encrypted_queue_are_not_stored_in_the_clear(
     assert_eq!(message["job"]["signal"], SECRET);
     report(broker, &message, SECRET.into()).await;
     log::extend(broker, &message, &[SECRET]).await;
+    let receipt = &message["receipt"];
+    let output = json!({"receipt": receipt, "at": 0, "output": [{"value": SECRET}]});
+    let memos = json!({"receipt": receipt, "at": 0, "memos": [{"key": SECRET, "value": SECRET}]});
+    settle(broker, "q/append", json!([output, memos])).await;
+    let stored = call(broker, "POST /q/memos", json!({"receipt": receipt})).await;
+    assert_eq!(stored.json()["memos"], memos["memos"]);
     ack(broker, "q", &message, SECRET.into()).await;
     let job = read(broker, &path("jobs", &message["job"]["id"])).await;
     assert_eq!([&job["arguments"], &job["log"]["lines"][0]["text"]], [SECRET; 2]);
     assert_eq!([&message["body"], &job["progress"], &job["result"]], [SECRET; 3]);
+    let events = broker.get(&(path("jobs", &job["id"]) + "/events")).await;
+    assert!(events.body.contains(&format!(r#""output","value":"{SECRET}""#)));
     let holds = |text: &str| broker.holds(text.as_bytes());
     assert!(holds("a-visible-name") && !holds(SECRET));
 }

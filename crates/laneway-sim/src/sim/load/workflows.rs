@@ -3,6 +3,7 @@
 
 mod filters;
 mod outcomes;
+mod output;
 mod sleep;
 mod tenants;
 
@@ -12,7 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{try_join, try_join3, try_join5};
+use futures_util::future::{try_join3, try_join5};
 use laneway_core::internal::jobs::{Confirms, NackReason};
 use laneway_node::internal::jobs::{
     AttemptEnd, Extras, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
@@ -53,7 +54,7 @@ pub(super) async fn run(connect: impl Fn() -> Client) {
         run_queue(&connect, true),
         Box::pin(sleep::run(connect(), connect())),
         Box::pin(tenants::run(&connect)),
-        Box::pin(try_join(filters::run(connect()), outcomes::run(connect()))),
+        Box::pin(try_join3(filters::run(connect()), outcomes::run(connect()), Box::pin(output::run(connect(), connect())))),
     );
     if let Err(why) = Box::pin(checks).await {
         connect().broker.shared.note_odd(format!("workflows: {why}"));
