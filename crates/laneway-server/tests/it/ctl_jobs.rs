@@ -75,7 +75,8 @@ async fn job_is_followed_and_replayed_without_its_memos() {
     let id = id.trim();
     let http = Http::ready(ctl.json("context list")[0]["url"].as_str().unwrap(), "").await;
     let post = async |verb: &str, body: serde_json::Value| {
-        http.expect(200, &format!("POST /v1/queues/q/{verb} {body}")).await
+        http.expect(200, &format!("POST /v1/queues/q/{verb} {body}"))
+            .await
     };
     let receive = async || {
         post("receive", json!({"waitTime": 30, "visibilityTimeout": 600})).await["messages"][0].take()
@@ -84,7 +85,11 @@ async fn job_is_followed_and_replayed_without_its_memos() {
     let output = json!({"receipt": receipt, "at": 0, "output": [{"value": "hi"}]});
     let memos = json!({"receipt": receipt, "at": 0, "memos": [{"key": "search", "value": 17}]});
     post("append", json!({"receipts": [output, memos]})).await;
-    post("dead-letter", json!({"receipts": [{"receipt": receipt, "error": "boom"}]})).await;
+    post(
+        "dead-letter",
+        json!({"receipts": [{"receipt": receipt, "error": "boom"}]}),
+    )
+    .await;
     assert!(ctl.run(4, &format!("job follow {id}"), "").contains("failed"));
     assert!(ctl.ok(&format!("job get {id}")).contains("\nsearch "));
     assert_eq!(ctl.json(&format!("job get {id}"))["memos"][0]["bytes"], 2);
@@ -92,9 +97,16 @@ async fn job_is_followed_and_replayed_without_its_memos() {
     ctl.ok("job replay --all --forget-memos --yes");
     let message = receive().await;
     assert!(message["job"]["memos"].is_null());
-    post("ack", json!({"receipts": [{"receipt": message["receipt"], "result": 7}]})).await;
+    post(
+        "ack",
+        json!({"receipts": [{"receipt": message["receipt"], "result": 7}]}),
+    )
+    .await;
     let events = ctl.ok(&format!("job follow {id}"));
-    assert!(events.contains("\noutput   \"hi\"\nstart    attempt 2 at "), "{events}");
+    assert!(
+        events.contains("\noutput   \"hi\"\nstart    attempt 2 at "),
+        "{events}"
+    );
     assert!(events.ends_with("\nend      succeeded 7\n"), "{events}");
 }
 

@@ -54,7 +54,11 @@ pub(super) async fn run(connect: impl Fn() -> Client) {
         run_queue(&connect, true),
         Box::pin(sleep::run(connect(), connect())),
         Box::pin(tenants::run(&connect)),
-        Box::pin(try_join3(filters::run(connect()), outcomes::run(connect()), Box::pin(output::run(connect(), connect())))),
+        Box::pin(try_join3(
+            filters::run(connect()),
+            outcomes::run(connect()),
+            Box::pin(output::run(connect(), connect())),
+        )),
     );
     if let Err(why) = Box::pin(checks).await {
         connect().broker.shared.note_odd(format!("workflows: {why}"));

@@ -22,7 +22,13 @@ pub(super) async fn run(mut client: Client, mut reader: Client) -> Checked {
         queue: client.request_id(),
         ..Run::default()
     };
-    let create = async || client.broker.create_queue(&run.queue, false, None).await.map_err(text);
+    let create = async || {
+        client
+            .broker
+            .create_queue(&run.queue, false, None)
+            .await
+            .map_err(text)
+    };
     until("creating a queue", STEP_MAX, create).await?;
     while client.broker.may_work().await {
         client.pause(100..=1_000).await;
@@ -48,7 +54,9 @@ pub(super) async fn run(mut client: Client, mut reader: Client) -> Checked {
         let later = follow(&mut reader, id).await?;
         let numbers = Vec::from_iter((0..CALLS).map(number));
         if live.since_start != numbers || later != live {
-            return Err(format!("a follower of {id} saw {live:?}, and a later one {later:?}"));
+            return Err(format!(
+                "a follower of {id} saw {live:?}, and a later one {later:?}"
+            ));
         }
         client.broker.shared.count("job followed");
     }
@@ -77,9 +85,14 @@ impl Worker {
         };
         let receive = client.broker.on_queue(queue, None, async move |api, queue, _| {
             let (mode, context) = (ReceiveMode::Key(None), ReceiveContext::empty());
-            api.receive_delivered(queue, request, mode, context, Box::pin(pending())).await
+            api.receive_delivered(queue, request, mode, context, Box::pin(pending()))
+                .await
         });
-        let Some(Delivered { received, job: Some(job) }) = receive.await.unwrap_or_default().pop() else {
+        let Some(Delivered {
+            received,
+            job: Some(job),
+        }) = receive.await.unwrap_or_default().pop()
+        else {
             return Ok(());
         };
         let (receipt, [mut place, memos]) = (received.receipt.to_string(), job.lengths);
@@ -107,7 +120,10 @@ impl Worker {
                 value: number(call),
                 output: vec![[place, place + 1]],
             };
-            let both = vec![item(&receipt, place, Entry::Value(number(call))), item(&receipt, call, memo)];
+            let both = vec![
+                item(&receipt, place, Entry::Value(number(call))),
+                item(&receipt, call, memo),
+            ];
             if client.chance(15) || !append(client, queue, both).await? {
                 return Ok(());
             }
@@ -130,7 +146,9 @@ fn item(receipt: &str, at: u32, entry: Entry) -> NewEntries {
 async fn append(client: &mut Client, queue: &str, items: Vec<NewEntries>) -> Checked<bool> {
     let results = until("an append", STEP_MAX, async || {
         let (queue, items) = (QueueRef::new(DEFAULT_PROJECT, queue), items.clone());
-        let results = client.ask(async move |api| api.append(&queue, &items).await).await?;
+        let results = client
+            .ask(async move |api| api.append(&queue, &items).await)
+            .await?;
         if client.chance(20) {
             return Err("the worker sends it again".to_owned());
         }
@@ -149,10 +167,18 @@ async fn read_memos(client: &mut Client, queue: &str, receipt: &str) -> Checked<
     // The lease may be lost by now, which is no odd refusal.
     let read = client.ask(async move |api| Ok(api.memos_of_delivery(&queue, &receipt, None).await));
     let Ok(Ok(page)) = read.await else { return Ok(None) };
-    if (0..).zip(&page.items).any(|(call, memo)| memo.value != number(call)) {
+    if (0..)
+        .zip(&page.items)
+        .any(|(call, memo)| memo.value != number(call))
+    {
         return Err(format!("a call was stored twice or left out: {:?}", page.items));
     }
-    Ok(Some(page.items.into_iter().map(|memo| Entry::Repeat(memo.output)).collect()))
+    Ok(Some(
+        page.items
+            .into_iter()
+            .map(|memo| Entry::Repeat(memo.output))
+            .collect(),
+    ))
 }
 
 #[derive(Debug, Default, PartialEq)]
