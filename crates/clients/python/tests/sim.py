@@ -10,7 +10,7 @@ from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass, field
 
 import pytest
-from sim_broker import Broker, limit, refusal
+from sim_broker import Broker, limit, refusal, text_of
 from test_waits import SkippingLoop
 
 import laneway
@@ -21,7 +21,7 @@ OUTAGE = 40
 # Every attempt of these fails.
 BAD = ("fail", "give up", "crash")
 # The first one of these does.
-FLAKY = ("raise", "retry after", "hang")
+FLAKY = ("raise", "retry after", "hang", "memo")
 
 
 @dataclass(eq=False)
@@ -260,11 +260,30 @@ class Simulation:
                 raise laneway.Postpone(2)
             case "sleep" if not job.sleeps:
                 raise laneway.Sleep(5)
+            case "memo":
+                await self.memoize(record, job, is_first)
             case "progress":
                 job.progress(50)
                 await asyncio.sleep(0.1)
                 job.progress(100)
         return record.id % 2 or None
+
+    async def memoize(self, record, job, fails):
+        delivery = self.delivery(job.attributes)
+
+        async def call(key):
+            self.check("of memos", all(each["key"] != key for each in record.memos) or delivery.end, delivery)
+            await job.emit(key)
+            await asyncio.sleep(record.seconds / 4)
+            await job.emit(key.upper())
+            return key
+
+        for key in "abc":
+            self.check("of memos", await job.memo(key, call, key) == key, delivery)
+            await job.emit(".")
+            delivery.emitted += f"{key}{key.upper()}."
+            if fails and key == "b":
+                raise ValueError("once")
 
     async def block(self, seconds):
         self.loop.now += seconds
@@ -281,7 +300,15 @@ class Simulation:
             is_left = self.is_embedded and process.is_stopping
             self.check(1, process.has_crashed or is_cut_off or is_left, delivery)
             delivery.is_excused = process.was_surprised or process.was_impatient or is_cut_off
-        if delivery.end in ("ack", "nack") and (delivery.finished or -math.inf) > self.disturbed_until:
+        if delivery.end in ("ack", "nack") and delivery.job and not delivery.job.cancelled:
+            self.check("of output", text_of(delivery) == delivery.emitted, delivery)
+        # An outcome waits for its job's output, and so for a disk with room.
+        is_held = record.act == "memo" and now < self.low_until + 8
+        if (
+            not is_held
+            and delivery.end in ("ack", "nack")
+            and (delivery.finished or -math.inf) > self.disturbed_until
+        ):
             self.check(2, now - delivery.finished < 8, delivery)
         if record.state == "dead" and record.act not in BAD:
             is_own = record.act in FLAKY or (record.name == "new" and len(record.deliveries) >= 10)

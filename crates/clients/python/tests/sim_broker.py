@@ -40,6 +40,8 @@ class Record:
     progress: object = None
     result: object = None
     error: str | None = None
+    output: list = field(default_factory=list, repr=False)
+    memos: list = field(default_factory=list, repr=False)
     deliveries: list = field(default_factory=list, repr=False)
 
 
@@ -61,12 +63,27 @@ class Delivery:
     arrived: float | None = None
     started: float | None = None
     finished: float | None = None
+    # The place of its first output, and what its handler has emitted.
+    first_place: int = 0
+    emitted: str = ""
     # Its lease ended in one of the ways that rule 4 allows.
     is_excused: bool = False
 
 
 def limit(record):
     return record.limit or (1 if record.name == "once" else 10)
+
+
+def text_of(delivery):
+    """What a follower shows, if this is the latest delivery."""
+    output = delivery.record.output
+    entries = (
+        [each for start, end in entry["repeat"] for each in output[start:end]]
+        if "repeat" in entry
+        else [entry]
+        for entry in output[delivery.first_place :]
+    )
+    return "".join(each["value"] for each in itertools.chain(*entries))
 
 
 def may_prefetch(record):
@@ -121,8 +138,10 @@ class Broker:
             return await self.watch(body)
         if not verb:
             return QUEUE
-        if self.has_low_disk and verb == "sleep":
+        if self.has_low_disk and verb in ("sleep", "append"):
             raise refusal(507)
+        if verb == "memos":
+            return self.read_memos(self.deliveries[int(body["receipt"])], int(body.get("cursor", 0)))
         if verb != "receive":
             return {"results": [self.settle(verb, each) for each in body["receipts"]]}
         acks = [self.settle("ack", each) for each in body.get("ack", []) + body.get("results", [])]
@@ -147,7 +166,14 @@ class Broker:
         hints = {"mayPrefetch": False, "needsBackoff": False}
         hints |= {"mayPrefetchJobs": has_hint, "acksTakeResults": not self.is_older}
         hints |= dict.fromkeys(["takesReasons", "canWatch"], not self.is_older)
+        hints["keepsOutput"] = True
         return {"acks": acks, "messages": messages, "hints": hints}
+
+    def read_memos(self, delivery, at):
+        if delivery.end:
+            raise _errors.of_response(409, EXPIRED)
+        memos = delivery.record.memos
+        return {"memos": memos[at : at + 1], "nextCursor": str(at + 1) if memos[at + 1 :] else None}
 
     async def watch(self, body):
         deliveries = {each: self.deliveries[int(each)] for each in body["receipts"]}
@@ -174,6 +200,8 @@ class Broker:
             self.deliveries.append(record.deliveries[-1])
             job = {"id": str(record.id), "maxAttempts": record.limit, "confirmStart": is_last}
             job |= {"expiries": min(record.expiries, 4), "unique": record.unique, "sleeps": record.sleeps}
+            job |= {"outputs": len(record.output), "memos": len(record.memos)}
+            record.deliveries[-1].first_place = len(record.output)
             receipt = str(len(self.deliveries) - 1)
             messages.append(
                 {
@@ -199,6 +227,11 @@ class Broker:
             return {} if delivery.end == verb and verb in ("ack", "sleep") else EXPIRED
         record.error = entry.get("error", record.error)
         match verb:
+            case "append":
+                name = "output" if "output" in entry else "memos"
+                stored, at = getattr(record, name), entry["at"]
+                assert at == len(stored) or stored[at:] == entry[name]
+                stored[at:] = entry[name]
             case "start":
                 delivery.is_unconfirmed = False
             case "visibility":

@@ -7,12 +7,12 @@ import random
 
 import pytest
 from sim import BAD, Simulation, runs
-from sim_broker import Record
+from sim_broker import Record, text_of
 
 # A fixture clears these variables before each test.
 SEED, SEEDS = os.environ.get("LANEWAY_TEST_SEED"), os.environ.get("LANEWAY_TEST_SEEDS")
 
-ACTS = ["raise", "fail", "give up", "retry after", "postpone", "sleep", "progress", "hang", "thread"]
+ACTS = ["raise", "fail", "give up", "retry after", "postpone", "sleep", "progress", "hang", "thread", "memo"]
 BLOCKING = ["block", "await, block"]
 
 
@@ -194,3 +194,11 @@ def test_an_only_attempt_outlasts_its_lease_unless_it_has_a_key(event):
     jobs = [Record("return", 35, limit=1, **key) for key in ({}, {"unique": True}, {"group": "a"})]
     Simulation([*jobs, Record("return", due=50)], [(1, event)]).run()
     assert [[run.job.cancelled for run in runs(each)] for each in jobs] == [[False], [True], [True]]
+
+
+@pytest.mark.parametrize("event", ["deploy", "kill", "outage", "cut_off", "low_disk"])
+def test_memos_and_output_outlast_an_event(event):
+    jobs = many(4, "memo", 40)
+    Simulation(jobs, [(55, event)], [413, 503, "lost", "late"]).run()
+    assert states(jobs) == {"succeeded"}
+    assert {text_of(each.deliveries[-1]) for each in jobs} == {"aA.bB.cC."}

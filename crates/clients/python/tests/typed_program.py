@@ -43,3 +43,11 @@ def in_inferred_containers(
     attempts = list(jobs[0]["timeline"])
     print(jobs[0]["attempts"] + "text")  # type: ignore[operator]
     return jobs, jobs, queues, attempts
+
+
+async def with_memos(job: laneway.Job, other: laneway.AsyncJob) -> list[int]:
+    async def count(text: str) -> int:
+        return len(text)
+
+    job.memo("wrong", count, 1).close()  # type: ignore[arg-type]
+    return [job.memo("a", len, ""), await job.memo("b", count, ""), await other.memo("c", count, text="")]

@@ -27,6 +27,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._failures import Failure
+from ._follow import JobEvent
 from ._groups import AsyncGroup
 from ._job_functions import AsyncJob, AsyncJobFunction
 from ._job_log import JobLogHandler
@@ -80,6 +81,7 @@ __all__ = [
     "JobCall",
     "JobCancelled",
     "JobError",
+    "JobEvent",
     "JobFunction",
     "JobHandle",
     "JobLogHandler",

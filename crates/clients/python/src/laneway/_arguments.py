@@ -22,6 +22,7 @@ _log = logging.getLogger("laneway")
 # The broker's limits.
 _RESULT_BYTES_MAX = 1 << 20
 _PROGRESS_BYTES_MAX = 4 << 10
+_OUTPUT_BYTES_MAX = 256 << 10
 
 _BINARY = (bytes, bytearray, memoryview)
 
@@ -81,6 +82,44 @@ def encode_progress(value: object) -> bytes:
     if change := _describe_change("the progress", value, json.loads(text)):
         _warn_once(change)
     return text
+
+
+def encode_output(value: object) -> bytes:
+    text = _encode_value("emitted value", value, _OUTPUT_BYTES_MAX)
+    if type(value) is not str and (change := _describe_change("the output", value, json.loads(text))):
+        _warn_once(change)
+    return text
+
+
+def encode_memo(value: object) -> bytes:
+    return _encode_value("memo", value, _RESULT_BYTES_MAX)
+
+
+def typed_result(function: Callable[..., object], value: object) -> Any:
+    """A JSON value as the type that `function` is declared to return."""
+    while isinstance(function, functools.partial):
+        function = function.func
+    try:
+        annotation = function if inspect.isclass(function) else inspect.signature(function).return_annotation
+        kind = _resolve(function, annotation)
+    except (NameError, TypeError, ValueError):
+        return value
+    try:
+        return _convert(value, kind)
+    except msgspec.ValidationError as error:
+        name = getattr(function, "__name__", function)
+        raise TypeError(f"the result of {name!r} has the wrong type: {error}") from None
+
+
+def _resolve(function: Callable[..., object], annotation: object) -> Any:
+    if annotation is Parameter.empty:
+        return Any
+    holder = SimpleNamespace(__annotations__={"value": annotation})
+    names = getattr(inspect.unwrap(function), "__globals__", {})
+    kind = get_type_hints(holder, names, include_extras=True)["value"]
+    # Raises `TypeError` for a type that JSON cannot tell apart, such as a union of two dataclasses.
+    msgspec.json.Decoder(kind)
+    return kind
 
 
 def check_storable(result: object) -> None:
@@ -144,7 +183,7 @@ class Signature:
         types = {}
         for name, parameter in self._parameters.items():
             try:
-                types[name] = self._resolve(parameter.annotation)
+                types[name] = _resolve(self._function, parameter.annotation)
             except (NameError, TypeError) as error:
                 raise TypeError(f"cannot check {name!r} of the job {self._name!r}: {error}") from None
         return types
@@ -152,20 +191,10 @@ class Signature:
     @cached_property
     def _result_type(self) -> Any:
         try:
-            return self._resolve(self._signature.return_annotation)
+            return _resolve(self._function, self._signature.return_annotation)
         except (NameError, TypeError):
             # The job has already run, so its JSON value is of more use than an error.
             return Any
-
-    def _resolve(self, annotation: object) -> Any:
-        if annotation is Parameter.empty:
-            return Any
-        holder = SimpleNamespace(__annotations__={"value": annotation})
-        names = getattr(inspect.unwrap(self._function), "__globals__", {})
-        kind = get_type_hints(holder, names, include_extras=True)["value"]
-        # Raises `TypeError` for a type that JSON cannot tell apart, such as a union of two dataclasses.
-        msgspec.json.Decoder(kind)
-        return kind
 
     def encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, Any]:
         """The arguments as JSON values. Raises `TypeError` if a worker would reject or misread them."""

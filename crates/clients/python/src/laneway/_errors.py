@@ -228,5 +228,10 @@ def may_have_applied(error: LanewayError) -> bool:
     return is_worth_retrying(error) and error.code not in _REFUSED_CODES and error.status not in (408, 429)
 
 
+def needs_level_9(what: str) -> LanewayError:
+    text = "needs release 0.9 of the broker: upgrade the cluster, and finalize the upgrade"
+    return LanewayError(f"{what} {text}", "unsupported")
+
+
 def outcome_unknown(what: str, last: LanewayError) -> OutcomeUnknownError:
     return OutcomeUnknownError(f"{what}; the last error was: {last}", "outcome_unknown", last.status)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
 import copy
 import graphlib
@@ -10,15 +11,15 @@ import json
 import re
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
 from typing import Any, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
-from . import _django, _handlers
+from . import _django, _follow, _handlers
 from ._errors import InvalidRequestError, LanewayError, NotFoundError
 from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
 from ._job_functions import Declared, with_handlers
@@ -31,6 +32,8 @@ from ._worker.outcomes import conclude
 
 # A job that sends itself again and again would never end without its delay.
 _ATTEMPTS_MAX = 10_000
+# Another thread may be running the job that is followed.
+_FOLLOW_PAUSE = 0.01
 _NOT_OPTIONS = {"queue", "type", "body", "payload", "attributes", "headers", "groupId", "partition", "key"}
 
 
@@ -46,6 +49,15 @@ class Redirect:
         transport = _Direct(self._settings)
         try:
             return await transport.request(method, path, body, **options)
+        finally:
+            await transport.close()
+
+    async def events(self, path: str, after: str | None) -> AsyncGenerator[_follow.Batch]:
+        transport = _Direct(self._settings)
+        try:
+            async with aclosing(_follow.events(transport, path, after)) as batches:
+                async for batch in batches:
+                    yield batch
         finally:
             await transport.close()
 
@@ -132,6 +144,8 @@ class InMemoryBroker:
             "GET /v1/jobs/([^/]+)": lambda query, id: self._read(self._job(id), query),
             "POST /v1/jobs/([^/]+)/cancel": self._cancel_job,
             "POST /v1/jobs/([^/]+)/wake": self._wake,
+            "POST /v1/queues/[^/]+/append": self._append,
+            "POST /v1/queues/[^/]+/memos": self._read_memos,
             "GET /v1/queues/([^/]+)/unique-job": self._find_job,
             "POST /v1/workflows": self._start,
             "GET /v1/workflows/([^/]+)": lambda query, id: self._read(self._workflow(id), query),
@@ -153,6 +167,32 @@ class InMemoryBroker:
             return await self._redirect.request(method, path, body, **options)
         text = f"{method} {target} needs a broker, but this test has none: add the fixture laneway_broker"
         raise LanewayError(text, "test_mode")
+
+    async def events(self, path: str, after: str | None) -> AsyncGenerator[_follow.Batch]:
+        job, read = self._job(unquote(path.rpartition("/")[2])), int(after or 0)
+        while True:
+            with self._lock:
+                batch, has_ended = copy.deepcopy(job.events[read:]), job.sent.state not in UNFINISHED
+                if not batch:
+                    self._read(job, {"waitTime": ""})
+            read += len(batch)
+            yield list(batch)
+            if has_ended:
+                return
+            await asyncio.sleep(_FOLLOW_PAUSE)
+
+    def _append(self, request: Any) -> object:
+        results: list[object] = []
+        for item in request["receipts"]:
+            job = self._job(item["receipt"])
+            if job.sent.state == "running":
+                job.append(item)
+            expired = {"code": "receipt_expired", "message": "the job has ended", "retryable": False}
+            results.append({} if job.sent.state == "running" else {"error": expired})
+        return {"results": results}
+
+    def _read_memos(self, request: Any) -> object:
+        return {"memos": self._job(request["receipt"]).memos, "nextCursor": None}
 
     def _store(self, queue: str, item: dict[str, Any]) -> tuple[Job, bool]:
         """Also returns whether it is a duplicate."""
@@ -363,6 +403,8 @@ class InMemoryBroker:
                     attempt=sent.attempts,
                     attributes=dict(sent.attributes),
                 )
+                message._receipt = sent.id
+                job.add_event("start", attempt=sent.attempts, at=job.started_at)
                 message._attempt.record, message._attempt.started = job.context(), monotonic()
                 message._attempt.last_attempt = sent.options.get("maxAttempts", JOB_ATTEMPTS)
                 # An earlier test may have declared the same name.
@@ -410,8 +452,10 @@ class InMemoryBroker:
 def _keep_report(job: Job, message: Message, report: bytes | Mapping[str, Any]) -> None:
     if isinstance(report, bytes):
         job.progress = json.loads(report)
+        job.add_event("progress", value=job.progress)
     else:
         job.log.append({"at": now(), "attempt": message.attempt, "text": report["text"]})
+        job.add_event("log", **job.log[-1])
 
 
 def _check_steps(steps: dict[str, Step], count: int) -> None:

@@ -48,6 +48,10 @@ class Job:
     step: str | None = None
     progress: Any = None
     log: list[dict[str, Any]] = field(default_factory=list)
+    # As the worker has sent them.
+    output: list[dict[str, Any]] = field(default_factory=list)
+    memos: list[dict[str, Any]] = field(default_factory=list)
+    events: list[dict[str, Any]] = field(default_factory=list)
     sleeps: int = 0
     is_asleep: bool = False
     signal: Any = None
@@ -60,9 +64,27 @@ class Job:
     def end(self, state: str) -> None:
         self.sent.state, self.ended_at = state, now()
         self.is_asleep = False
+        status = self.status()
+        self.add_event("end", **{name: status[name] for name in ("state", "result", "error", "reason")})
+
+    def add_event(self, kind: str, **fields: object) -> None:
+        self.events.append({"id": str(len(self.events) + 1), "kind": kind, **fields})
+
+    def append(self, item: dict[str, Any]) -> None:
+        self.memos += item.get("memos", [])
+        for entry in item.get("output", []):
+            self.output.append(entry)
+            if "value" in entry:
+                self.add_event("output", value=entry["value"])
+            for start, end in entry.get("repeat", []):
+                for earlier in self.output[start:end]:
+                    self.add_event("output", value=earlier["value"], repeated=True)
 
     def context(self) -> dict[str, Any]:
         """What a delivery says of it."""
+        return self._shared() | {"outputs": len(self.output), "memos": len(self.memos)}
+
+    def _shared(self) -> dict[str, Any]:
         return {
             "id": self.sent.id,
             "workflow": self.workflow and self.workflow.id,
@@ -75,7 +97,7 @@ class Job:
 
     def status(self) -> dict[str, Any]:
         sent = self.sent
-        return self.context() | {
+        return self._shared() | {
             "messageId": sent.id,
             "queue": sent.queue,
             "name": sent.name,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import functools
 import inspect
@@ -12,17 +13,19 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast, overload
 
 from . import _durations, _middleware, _retries, _workflows
 from ._arguments import Signature, encode_progress
 from ._bulk import Bulk, Calls
-from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
+from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep, needs_level_9
 from ._job_log import new_line, running_log
+from ._memos import MemoryStore, Run
 from ._message import Message, OnTimeout, Sent
 from ._retries import Backoff
+from ._run_store import RunStore
 from ._send import MessageSendOptions, check_names
-from ._transport import before_call
+from ._transport import Transport, before_call
 from ._worker import check_on_timeout
 from ._worker.outcomes import Failed, UnknownJob, check_handler, check_result
 from ._workflows import AsyncJobHandle, JobCall
@@ -39,6 +42,7 @@ _log = logging.getLogger("laneway.jobs")
 P = ParamSpec("P")
 R = TypeVar("R")
 C = TypeVar("C")
+T = TypeVar("T")
 
 # Takes a running job's progress as JSON, or a line of its log, in any thread.
 Report = Callable[[Message, "bytes | wire.DeliveryLogLine"], None]
@@ -86,6 +90,8 @@ class BaseJob(Generic[C]):
     """What the blocking and the asyncio `Job` share. `C` is the client."""
 
     _has_dropped_progress = False
+    # Made by the first `memo` or `emit`.
+    _run: Run | None = None
 
     def __init__(
         self,
@@ -97,7 +103,10 @@ class BaseJob(Generic[C]):
         sleeps: int = 0,
         signal: Any = None,
         group: str | None = None,
+        memos: Mapping[str, Any] | None = None,
     ) -> None:
+        if memos:
+            self.memos.update(memos)
         self.id: str | None = None
         """The same in every attempt. `None` only in a `Job` that a test has made."""
         self.name = self.queue = ""
@@ -146,6 +155,8 @@ class BaseJob(Generic[C]):
     @property
     def cancelled(self) -> bool:
         """Whether to give up, because the job was cancelled, timed out or lost its lease."""
+        if self._run and self._run.store.is_lost:
+            return True
         return self._message is not None and self._message.lease_lost
 
     def progress(self, value: object) -> None:
@@ -178,6 +189,35 @@ class BaseJob(Generic[C]):
     def logged(self) -> list[str]:
         """In a test, what `log` was given."""
         return []
+
+    @functools.cached_property
+    def emitted(self) -> list[Any]:
+        """In a test, the JSON values that `emit` was given."""
+        return []
+
+    @functools.cached_property
+    def memos(self) -> dict[str, Any]:
+        """In a test, the stored JSON values by key. Pass `memos` to skip those calls."""
+        return {}
+
+    def _open_run(self) -> Run:
+        if self.cancelled:
+            raise JobCancelled
+        message = self._message
+        if message and message._attempt.ended:
+            raise RuntimeError("the job's function has returned, so it can store no more")
+        if self._run:
+            return self._run
+        if message and not message._attempt.keeps_output:
+            raise needs_level_9("a job's memo or output")
+        if message and not message._attempt.record:
+            raise LanewayError("this job has no record for memos or output: send it with keep", "no_record")
+        store = RunStore(*self._connection(), message) if message else MemoryStore(self.memos, self.emitted)
+        # Two threads may make the first call.
+        return cast(Run, vars(self).setdefault("_run", Run(store)))
+
+    def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
+        raise NotImplementedError
 
     def _workflow(self) -> str:
         if not self.workflow:
@@ -237,6 +277,26 @@ class AsyncJob(BaseJob["AsyncClient"]):
         jobs = step_jobs(calls)
         await _middleware.prepare_async(self._client._middleware, (job.item for job in jobs))
         return await self._add(self._client, step, jobs)
+
+    @overload
+    async def memo(
+        self, key: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+
+    @overload
+    async def memo(self, key: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+
+    async def memo(self, key: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Like `laneway.Job.memo`. It awaits what `function` returns, if that is awaitable."""
+        return await self._open_run().memo_async(key, function, functools.partial(function, *args, **kwargs))
+
+    async def emit(self, value: object) -> None:
+        """Like `laneway.Job.emit`."""
+        run = self._open_run()
+        await run.wait_async(run.emit(value))
+
+    def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
+        return cast("AsyncClient", self._client)._transport, asyncio.get_running_loop()
 
 
 class Declared(Generic[P]):
@@ -440,5 +500,9 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
                 await message._attempt.confirm_start()
             return self._keep(message, await self._function(job, **arguments))
 
-        with self._running(job, message):
-            await _middleware.run_async(self._client._middleware, job, run)
+        try:
+            with self._running(job, message):
+                await _middleware.run_async(self._client._middleware, job, run)
+        finally:
+            if job._run:
+                await job._run.finish_async()

@@ -364,6 +364,8 @@ class JobRunner:
             unknown.set_exception(failure)
             return unknown
         job._set_limits(message)
+        if not self.source.hints.get("keepsOutput"):
+            attempt.keeps_output = False
         record, limit = attempt.record, attempt.attempts_max
         # The broker does not know a limit that only the worker declares, and a crash reports no failure.
         is_enforced_here = job._always_ends or not record.get("maxAttempts")

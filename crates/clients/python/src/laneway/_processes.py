@@ -55,7 +55,15 @@ _START_FOLDER = os.getcwd()
 
 
 # What the parent has worked out for an attempt.
-_SHARED = ("record", "attempts_max", "last_attempt", "backoff", "can_dead_letter", "has_broker_limit")
+_SHARED = (
+    "record",
+    "attempts_max",
+    "last_attempt",
+    "backoff",
+    "can_dead_letter",
+    "has_broker_limit",
+    "keeps_output",
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

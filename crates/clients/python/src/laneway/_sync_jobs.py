@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from . import _django, _middleware, _workflows
+from . import _django, _memos, _middleware, _workflows
 from ._bulk import Bulk, Calls
 from ._errors import NotFoundError
+from ._follow import JobEvent
 from ._job_functions import BaseJob, Declared, Report, step_jobs
 from ._message import Message, Sent
 from ._producer import MessageProducer
@@ -64,6 +67,28 @@ class JobHandle(Generic[R]):
             result = self._client._run(wait)
         return self._convert(result) if self._convert else cast(R, result)
 
+    def follow(self, after: str | None = None) -> Generator[JobEvent]:
+        """Yields the job's events from its beginning, or after the one with this `id`, until its `end`.
+
+        It goes on through a failover without a gap or a repeat. Each follower holds a connection.
+        """
+        run_test_jobs(is_waiting=True)
+        thread, client = self._client._backend()
+        handle = client.job(self.id)
+        handle._is_in_outbox = self._is_in_outbox
+        batches = handle._follow(after)
+
+        async def read() -> list[JobEvent] | None:
+            return await anext(batches, None)
+
+        try:
+            while (batch := thread.run(read())) is not None:
+                yield from batch
+        finally:
+            # The garbage collector may run this in any thread, so it must not wait.
+            with suppress(RuntimeError):
+                thread.loop.call_soon_threadsafe(lambda: client._transport.spawn(_close(batches)))
+
     def cancel(self) -> bool:
         """Also stops it if it is running. False if it has already succeeded."""
         return self._client._run(lambda client: client.job(self.id).cancel())
@@ -78,6 +103,12 @@ class JobHandle(Generic[R]):
 
     def __repr__(self) -> str:
         return f"JobHandle(id={self.id!r})"
+
+
+async def _close(batches: AsyncGenerator[object]) -> None:
+    # After Ctrl-C it is still running, and its cancellation closes it.
+    with suppress(RuntimeError):
+        await batches.aclose()
 
 
 class WorkflowHandle:
@@ -153,6 +184,29 @@ class Job(BaseJob["Client"]):
         jobs = step_jobs(calls)
         _middleware.prepare(self._client._middleware, (job.item for job in jobs))
         return self._client._run(lambda client: self._add(client, step, jobs))
+
+    def memo(self, key: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """The value that this job has stored under `key`. Without one, it calls `function` and stores that.
+
+        A crash between the call and its commit repeats the call, and an error stores nothing. The value
+        passes through JSON and the function's return annotation, also in the first run. A run can use each
+        key once. If `function` is async, await the result.
+        """
+        run = self._open_run()
+        memo = run.memo_async if _memos.is_async(function) else run.memo
+        return cast(T, memo(key, function, partial(function, *args, **kwargs)))
+
+    def emit(self, value: object) -> None:
+        """Adds up to 256 KiB of JSON to the job's output. Raises `JobCancelled` if the job is `cancelled`.
+
+        It returns at once, unless 1 MiB is still to be stored. All output is stored before the job's outcome.
+        """
+        run = self._open_run()
+        run.wait(run.emit(value))
+
+    def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
+        thread, client = cast("Client", self._client)._backend()
+        return client._transport, thread.loop
 
 
 def run_coroutine(message: Message, job: Callable[[], Awaitable[T]]) -> T:
@@ -233,8 +287,12 @@ class JobFunction(Declared[P], Generic[P, R]):
                 return self._keep(message, run_coroutine(message, lambda: result))
             return self._keep(message, result)
 
-        with self._running(job, message):
-            _middleware.run(self._client._middleware, job, run)
+        try:
+            with self._running(job, message):
+                _middleware.run(self._client._middleware, job, run)
+        finally:
+            if job._run:
+                job._run.finish()
 
 
 if TYPE_CHECKING:

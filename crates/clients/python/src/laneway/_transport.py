@@ -10,7 +10,7 @@ import os
 import random
 import re
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import nullcontext
 from contextvars import ContextVar
 from datetime import timedelta
@@ -192,6 +192,9 @@ class StandIn(Protocol):
 
     async def request(self, method: str, path: str, body: bytes | None, **options: Any) -> Any:
         """Like `Transport.request`."""
+
+    def events(self, path: str, after: str | None) -> AsyncGenerator[list[Mapping[str, Any]]]:
+        """The events of the job with this path, as they arrive."""
 
     def run_jobs(self, is_waiting: bool) -> None:
         """Runs the jobs that were sent. Inside a job it does so only if that `is_waiting` for one."""

@@ -8,7 +8,16 @@ import functools
 import itertools
 import math
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from time import monotonic
@@ -17,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypedDict, 
 from . import _durations, _json, _middleware, _tracing
 from ._blocking import BlockingTransport
 from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError, UnavailableError, is_missing_queue
+from ._follow import JobEvent, follow
 from ._message import Sent
 from ._pickles import with_default_fields
 from ._send import MessageSendOptions, check_names, message_item
@@ -348,6 +358,21 @@ class AsyncJobHandle(_Record["views.Job"], Generic[R]):
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
         job = await self._wait(await self._wait_for_relay(timeout) if self._is_in_outbox else timeout)
         return self._result_of(job)
+
+    async def follow(self, after: str | None = None) -> AsyncGenerator[JobEvent]:
+        """Like `laneway.JobHandle.follow`."""
+        async with contextlib.aclosing(self._follow(after)) as batches:
+            async for batch in batches:
+                for event in batch:
+                    yield event
+
+    async def _follow(self, after: str | None) -> AsyncGenerator[list[JobEvent]]:
+        await self._transport.run_test_jobs(is_waiting=True)
+        if self._is_in_outbox:
+            await self._wait_for_relay(None)
+        async with contextlib.aclosing(follow(self._transport, self._path, after)) as batches:
+            async for batch in batches:
+                yield batch
 
     def _result_of(self, job: views.Job) -> R:
         if job["state"] != "succeeded":

@@ -22,6 +22,8 @@ class Attempt:
     can_dead_letter = True
     # Whether the broker has said that a limit ends it.
     has_broker_limit = False
+    # Whether the broker stores memos and output.
+    keeps_output = True
     backoff: wire.RetryPolicy | None = None
     timeout: float | None = None
     on_timeout: OnTimeout | None = None

@@ -1,0 +1,256 @@
+"""The memos and the output of one run of a job, on their way to and from the broker."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
+from typing import Any, NamedTuple
+
+from . import _errors, _json
+from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone
+from ._message import Message
+from ._transport import Transport, backoff, escape, in_halves
+from ._worker.source import is_undecided
+
+_log = logging.getLogger("laneway.jobs")
+
+# The broker's limits.
+_ENTRIES_MAX = 1000
+_ITEMS_MAX = 100
+# A larger entry travels alone. A request then stays below nginx's default limit of 1 MiB.
+_REQUEST_BYTES = 512 << 10
+# Beyond this, `emit` waits.
+_UNSTORED_BYTES_MAX = 1 << 20
+# All jobs send their output at multiples of this time, and so share requests.
+_TICK_SECONDS = 0.01
+
+Results = list[LanewayError | None]
+
+
+class _Entry(NamedTuple):
+    field: str
+    text: bytes
+    stored: Future[None] | None
+
+
+class RunStore:
+    """Any thread may add entries. A task stores them in order, and its first failure ends the store.
+
+    The futures always succeed, so that any thread or event loop can wait for one, and then call `check`.
+    """
+
+    def __init__(self, transport: Transport, loop: asyncio.AbstractEventLoop, message: Message) -> None:
+        self._transport, self._loop, self._message = transport, loop, message
+        self._path = f"/v1/queues/{escape(message.queue)}"
+        record = message._attempt.record
+        self._lengths = {"output": record.get("outputs") or 0, "memos": record.get("memos") or 0}
+        self.next_place: int = self._lengths["output"]
+        self.memos: dict[str, Any] = {}
+        self._loaded: Future[None] | None = None
+        self._unstored: deque[_Entry] = deque()
+        self._unstored_bytes = 0
+        self._error: BaseException | None = None
+        self.is_lost = False
+        self.lock = threading.RLock()
+
+    def check(self) -> None:
+        if self._error:
+            raise self._error.with_traceback(None)
+
+    def check_outcome(self) -> None:
+        """Raises what takes the place of the handler's outcome."""
+        if self.is_lost:
+            # The broker refuses this too, and the worker logs the job as cancelled and not as failed.
+            raise Postpone(0)
+        if not self._message.lease_lost:
+            self.check()
+
+    def load(self) -> Future[None] | None:
+        with self.lock:
+            if not self._loaded and self._message._attempt.record.get("memos"):
+                self._loaded = _new_future()
+                self._start(self._read_memos)
+            return self._loaded
+
+    def add(self, field: str, text: bytes) -> Future[None] | None:
+        """The caller must wait for a memo, and for output that is far ahead of the broker."""
+        with self.lock:
+            self.check()
+            self._unstored_bytes += len(text)
+            must_wait = field == "memos" or self._unstored_bytes > _UNSTORED_BYTES_MAX
+            self._unstored.append(entry := _Entry(field, text, _new_future() if must_wait else None))
+            self.next_place += field == "output"
+            if len(self._unstored) == 1:
+                self._start(self._write)
+            return entry.stored
+
+    def flush(self) -> Future[None] | None:
+        with self.lock:
+            if not self._unstored or self._message.lease_lost:
+                return None
+            last = self._unstored[-1]
+            self._unstored[-1] = last._replace(stored=last.stored or _new_future())
+            return self._unstored[-1].stored
+
+    def _start(self, work: Callable[[], Awaitable[None]]) -> None:
+        async def run() -> None:
+            try:
+                await work()
+            except LanewayError as error:
+                self.is_lost = error.code in ("receipt_expired", "invalid_receipt")
+                self._fail(JobCancelled() if self.is_lost else _explained(error))
+            except BaseException as error:
+                # The worker has given the job up, or the client is closing.
+                self._fail(error if isinstance(error, Exception) else JobCancelled())
+
+        self._loop.call_soon_threadsafe(lambda: self._transport.spawn(run()))
+
+    def _fail(self, error: BaseException) -> None:
+        with self.lock:
+            self._error = self._error or error
+            for future in (self._loaded, *(each.stored for each in self._unstored)):
+                _resolve(future)
+            self._unstored.clear()
+
+    async def _read_memos(self) -> None:
+        body = {"receipt": self._message._receipt}
+
+        def read() -> Awaitable[Any]:
+            return self._transport.request("POST", f"{self._path}/memos", _json.encode(body))
+
+        while True:
+            page = await self._retry(read)
+            self.memos.update((each["key"], each) for each in page["memos"])
+            if not page["nextCursor"]:
+                return _resolve(self._loaded)
+            body["cursor"] = page["nextCursor"]
+
+    async def _write(self) -> None:
+        while True:
+            with self.lock:
+                is_awaited = any(each.stored for each in self._unstored)
+            if not is_awaited and not self._transport.stand_in:
+                await asyncio.sleep(_TICK_SECONDS - self._loop.time() % _TICK_SECONDS)
+            with self.lock:
+                self.check()
+                entries = list(itertools.islice(self._unstored, _ENTRIES_MAX))
+            sizes = itertools.accumulate(len(each.text) for each in entries)
+            del entries[max(1, sum(size <= _REQUEST_BYTES for size in sizes)) :]
+            await self._store(entries)
+            with self.lock:
+                self.check()
+                for _ in entries:
+                    entry = self._unstored.popleft()
+                    self._unstored_bytes -= len(entry.text)
+                    self._lengths[entry.field] += 1
+                    _resolve(entry.stored)
+                if not self._unstored:
+                    return
+
+    async def _store(self, entries: list[_Entry]) -> None:
+        receipt = _json.encode(self._message._receipt)
+        # Output comes first, because a memo refers to it.
+        items = [
+            b'{"receipt":%b,"at":%d,"%b":[%b]}' % (receipt, at, field.encode(), texts)
+            for field, at in self._lengths.items()
+            if (texts := b",".join(each.text for each in entries if each.field == field))
+        ]
+
+        async def append() -> None:
+            for error in await _Append.join(self._transport, self._path, items):
+                if error:
+                    raise error
+
+        await self._retry(append)
+
+    async def _retry(self, request: Callable[[], Awaitable[Any]]) -> Any:
+        """Even a job that was told to stop makes one attempt, which may save a call."""
+        has_warned = False
+        for failures in itertools.count(1):
+            try:
+                return await request()
+            except LanewayError as error:
+                if not is_undecided(error):
+                    raise
+                if self._message.lease_lost:
+                    raise JobCancelled from None
+                if not has_warned and not _errors.is_worth_retrying(error):
+                    has_warned = True
+                    _log.warning("%r waits for room for its memos or output: %s", self._message, error)
+                await asyncio.sleep(backoff(failures, error))
+
+
+class _Append:
+    """A request that the jobs of one queue share within a turn of the event loop."""
+
+    def __init__(self, transport: Transport, path: str) -> None:
+        self._transport, self._path = transport, path
+        self._items: list[bytes] = []
+        self._results: Results = []
+        self._key = transport, path, asyncio.get_running_loop()
+        self._task = transport.spawn(self._send())
+
+    @classmethod
+    async def join(cls, transport: Transport, path: str, items: list[bytes]) -> Results:
+        request = _open_appends.get((transport, path, asyncio.get_running_loop()))
+        if not request or not request._has_room(items):
+            request = cls(transport, path)
+            _open_appends[request._key] = request
+        first = len(request._items)
+        request._items += items
+        await asyncio.shield(request._task)
+        return request._results[first : first + len(items)]
+
+    def _has_room(self, items: list[bytes]) -> bool:
+        together = self._items + items
+        return len(together) <= _ITEMS_MAX and sum(map(len, together)) <= _REQUEST_BYTES
+
+    async def _send(self) -> None:
+        try:
+            await asyncio.sleep(0)
+        finally:
+            if _open_appends.get(self._key) is self:
+                del _open_appends[self._key]
+        self._results = await in_halves(self._items, self._post)
+
+    async def _post(self, items: Sequence[bytes]) -> Results:
+        body = b'{"receipts":[%b]}' % b",".join(items)
+        try:
+            response = await self._transport.request("POST", f"{self._path}/append", body)
+        except LanewayError as error:
+            if error.status == 413 and len(items) > 1:
+                raise
+            return [error] * len(items)
+        return [
+            _errors.of_detail(each["error"]) if each.get("error") else None for each in response["results"]
+        ]
+
+
+_open_appends: dict[tuple[Transport, str, asyncio.AbstractEventLoop], _Append] = {}
+
+
+def _explained(error: LanewayError) -> Exception:
+    if error.code == "payload_too_large" or error.status == 413:
+        # Another attempt would meet the same limit.
+        return DeadLetter(f"payload_too_large: {error}")
+    return _errors.needs_level_9("a job's memo or output") if error.code == "no_such_route" else error
+
+
+def _new_future() -> Future[None]:
+    future: Future[None] = Future()
+    # A waiter that is cancelled must not cancel it for the others.
+    future.set_running_or_notify_cancel()
+    return future
+
+
+def _resolve(future: Future[None] | None) -> None:
+    if future and not future.done():
+        # An event loop that waited for it may be closed.
+        with contextlib.suppress(RuntimeError):
+            future.set_result(None)
