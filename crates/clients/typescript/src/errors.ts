@@ -184,6 +184,12 @@ export function errorOf(code: string, text: string, status?: number): LanewayErr
   return kind === 404 ? new NotFoundError(message, details) : new LanewayError(message, details);
 }
 
+/** @internal */
+export function needsLevel9(what: string): LanewayError {
+  const text = `${what} needs release 0.9 of the broker: upgrade the cluster, and finalize the upgrade`;
+  return new LanewayError(text, { code: 'unsupported' });
+}
+
 export function invalid(message: string): InvalidRequestError {
   return new InvalidRequestError(message, { code: 'invalid_argument' });
 }

@@ -27,6 +27,7 @@ export type { AsJson, TypeOptions } from './job/as-json.js';
 export type { JobCall, JobCallOptions, JobSendOptions } from './job/call.js';
 export type { Job, JobContext, KeyedCalls, LoggingJob } from './job/context.js';
 export type { JobDefinition, JobOptions } from './job/definition.js';
+export type { FollowOptions, JobEvent } from './job/follow.js';
 export type { JobFilter, JobHandle, JobStatus, WaitOptions, WorkflowHandle, WorkflowStatus } from './job/handles.js';
 export type { DeclareOptions, JobSender, StandardSchema } from './job/sender.js';
 export type { StepOptions, Workflow, WorkflowOptions } from './job/workflow.js';

@@ -48,6 +48,7 @@ type Fields = Omit<Message, 'body' | 'signal'> & {
   body: string | (() => string);
   job?: ReceivedJob | undefined;
   keepsLog?: boolean;
+  keepsOutput?: boolean;
 };
 
 /** `R` is what the broker needs to settle the delivery. */
@@ -127,6 +128,11 @@ export class Delivery<R> implements Message {
 
   get receipt(): R {
     return this.#receipt;
+  }
+
+  /** Whether the broker takes this job's memos and output. */
+  get keepsOutput(): boolean {
+    return this.#fields.keepsOutput ?? false;
   }
 
   get body(): string {

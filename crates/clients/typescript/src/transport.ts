@@ -308,6 +308,18 @@ export class Transport {
     );
   }
 
+  /**
+   * What a request needs whose response is a stream. After `leave`, requests prefer another node.
+   * @internal
+   */
+  direct(node: number): { endpoint: Endpoint; headers: Record<string, string>; timeoutMs: number; leave: () => void } {
+    this.ensureOpen();
+    const [endpoint, headers] = [testMode.redirect ?? (this.#nodes[node] as Endpoint), { ...this.#headers }];
+    if (testMode.redirect) delete headers.authorization;
+    const leave = (): void => (this.#failover.skip(node), endpoint.leave());
+    return { endpoint, headers, timeoutMs: this.#attemptMs, leave };
+  }
+
   ensureOpen(): void {
     if (this.#closed) throw closedError();
   }
@@ -438,7 +450,8 @@ function queryString(query: object): string {
   return `?${given.map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`).join('&')}`;
 }
 
-function parseResponse(status: number, text: string, codec: Codec): unknown {
+/** @internal */
+export function parseResponse(status: number, text: string, codec: Codec): unknown {
   if (status === 204) return undefined;
   let body: unknown;
   try {

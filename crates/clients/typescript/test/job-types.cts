@@ -124,3 +124,14 @@ export function groups(queue: MessageQueue, own: OwnJob): JobDefinition<void, st
   void next.run(undefined, own);
   return next;
 }
+
+export async function withMemos(queue: MessageQueue): Promise<number | undefined> {
+  const count = queue.job('count', async (args: { text: string }, job) => {
+    // @ts-expect-error The arguments must fit the function.
+    await job.memo('wrong', (text: string) => text, 1);
+    await job.emit(args.text);
+    return job.memo('length', (text: string) => Promise.resolve(text.length), args.text);
+  });
+  for await (const event of (await count.send({ text: '' })).follow()) if (event.kind === 'end') return event.result;
+  return undefined;
+}

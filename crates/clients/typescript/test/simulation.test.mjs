@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
+import { textOf } from './simulation/rules.mjs';
 import { EVENTS, HANDLERS, World, seededRandom } from './simulation/world.mjs';
 
 const { LANEWAY_TEST_SEED, LANEWAY_TEST_SEEDS = 30 } = process.env;
@@ -21,7 +22,7 @@ function draw(seed) {
   const pick = (values) => values[Math.floor(random() * values.length)];
   const some = (values) => values.filter(() => random() < 0.3);
   const size = pick([undefined, undefined, undefined, 4]);
-  const kinds = Object.keys(HANDLERS).filter((does) => !size || !['sleep', 'crash', 'unknown'].includes(does));
+  const kinds = Object.keys(HANDLERS).filter((does) => !size || !['sleep', 'crash', 'unknown', 'memo'].includes(does));
   const handlers = [
     ...some(kinds).filter((does) => does !== 'crash'),
     pick(['wait', 'block', 'awaitAndBlock', 'hang']),
@@ -75,6 +76,19 @@ function drawBacklog(seed) {
 for (const seed of LANEWAY_TEST_SEED ? [LANEWAY_TEST_SEED] : Array(Number(LANEWAY_TEST_SEEDS)).keys()) {
   test(`the rules hold with LANEWAY_TEST_SEED=${seed}`, () => simulate(draw(seed)));
   test(`the rules hold under a backlog with LANEWAY_TEST_SEED=${seed}`, () => simulate(drawBacklog(seed)));
+}
+
+for (const [name, event] of Object.entries({ kill, ...EVENTS }).filter(([name]) => name !== 'cancel')) {
+  test(`memos and output outlast the event ${name}`, async () => {
+    const random = seededRandom(name);
+    const fault = () => random() < 0.15 && [413, 503, 'lost', 'late'][Math.floor(random() * 4)];
+    const { broker } = await simulate({ jobs: many(4, { does: 'memo', ms: 20_000 }), events: [[8_000, event]], fault });
+    const acked = [...broker.leases.values()].filter(({ verb }) => verb === 'ack');
+    assert.deepEqual(
+      acked.map(({ job, firstPlace }) => textOf(job.output, firstPlace)),
+      many(4, 'aA.bB.cC.'),
+    );
+  });
 }
 
 const watches = ({ requests }) => requests.filter(({ verb }) => verb === 'watch');

@@ -155,7 +155,7 @@ class Child {
   }
 
   run(delivery: Delivery<string>): Promise<string | undefined> {
-    const { id, queue, lane, body, data, attempt, attributes, job, receipt, keepsLog } = delivery;
+    const { id, queue, lane, body, data, attempt, attributes, job, receipt, keepsLog, keepsOutput } = delivery;
     this.#delivery = delivery;
     this.jobs++;
     this.hasStarted = false;
@@ -173,6 +173,7 @@ class Child {
         job,
         receipt,
         keepsLog,
+        keepsOutput,
       } satisfies Assignment);
     });
   }

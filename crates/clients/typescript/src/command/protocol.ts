@@ -6,7 +6,7 @@ import { type ErrorDetails, asUnknownJob, detailsOf, isUnknownJob, withDetails }
 
 export type Assignment = Pick<
   Delivery<string>,
-  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog'
+  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog' | 'keepsOutput'
 >;
 
 /**

@@ -8,12 +8,15 @@ import { sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import { attemptLimitOf } from '../worker/fate.js';
 import { addLine } from '../worker/job-log.js';
+import type { JobResult } from './as-json.js';
 import { type JobCall, checkCall } from './call.js';
 import { WorkflowHandle } from './handles.js';
 import { parseGuarded } from './integers.js';
+import { Memos } from './memos.js';
 import { type Declared, withQueues } from './queue.js';
+import { RunStore } from './run-store.js';
 
-const BYTES_MAX = { result: 1 << 20, progress: 4 << 10 };
+const BYTES_MAX = { result: 1 << 20, memo: 1 << 20, 'emitted value': 256 << 10, progress: 4 << 10 };
 const PAGE_JOBS_MAX = 1_000;
 /** Half of the broker's limit, which leaves room for the job that crosses it. */
 const PAGE_BYTES = 8 << 20;
@@ -62,10 +65,22 @@ export interface LoggingJob extends Job {
   log(text: unknown): void;
 }
 
-/** What a handler gets. It is not an interface, because a program may have added a `group` of its own to `Job`. */
+/** What a handler gets. It is not an interface, because a program may have added such members of its own to `Job`. */
 export type JobContext = LoggingJob & {
   /** The tenant or FIFO group that it was sent with. Pass it on to the jobs that this one sends. */
   readonly group?: string | undefined;
+  /**
+   * The value that this job has stored under `key`. Without one, it calls `call` and stores its result.
+   *
+   * A crash between the call and its commit repeats the call, and an error stores nothing. The value passes through
+   * JSON, also in the first run, so `undefined` becomes null. A run can use each key once.
+   */
+  memo<R, Args extends unknown[]>(key: string, call: (...args: Args) => R, ...args: Args): Promise<JobResult<R>>;
+  /**
+   * Adds up to 256 KiB of JSON to the job's output. It resolves at once, unless 1 MiB is still to be stored. All output
+   * is stored before the job's outcome, and a failure to do so fails the attempt, also if nothing awaits this.
+   */
+  emit(value: unknown): Promise<void>;
 };
 
 /** @internal */
@@ -87,6 +102,8 @@ export class RunningJob implements JobContext {
   readonly #save: (progress: string) => void;
   readonly #log: ((text: unknown) => void) | undefined;
   #hasDroppedProgress = false;
+  /** Made by the first `memo` or `emit`. */
+  #run: { store: RunStore; memos: Memos } | undefined;
 
   constructor(
     transport: Transport,
@@ -132,6 +149,19 @@ export class RunningJob implements JobContext {
     else addLine(this.#delivery, text);
   }
 
+  memo<R, Args extends unknown[]>(key: string, call: (...args: Args) => R, ...args: Args): Promise<JobResult<R>> {
+    return this.#memos().memo(key, () => call(...args)) as Promise<JobResult<R>>;
+  }
+
+  emit(value: unknown): Promise<void> {
+    return this.#memos().emit(value);
+  }
+
+  /** Waits for the job's output, if it has any. It is static, so that a handler does not see it. */
+  static finish(job: Job): Promise<void> | undefined {
+    return #run in job ? job.#run?.store.finish() : undefined;
+  }
+
   async results<R>(step: string): Promise<R[]> {
     const { codec } = this.#transport;
     const results = await new WorkflowHandle(this.#transport, this.#workflowId(), false, exactCodec).results(step);
@@ -163,6 +193,13 @@ export class RunningJob implements JobContext {
     }
     if (page.length > 0) await flush();
     return added;
+  }
+
+  #memos(): Memos {
+    if (this.#run) return this.#run.memos;
+    const store = new RunStore(this.#transport, this.#delivery);
+    this.#run = { store, memos: new Memos(store, this.#transport.codec) };
+    return this.#run.memos;
   }
 
   #workflowId(): string {

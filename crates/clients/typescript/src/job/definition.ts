@@ -19,7 +19,7 @@ import { checkHandler } from '../queue.js';
 import { type RetryOptions, encodeRetries } from '../retries.js';
 import { checkOnTimeout } from '../worker/calls.js';
 import { insteadOf } from '../worker/details.js';
-import { type Job, type JobContext, encodeValue } from './context.js';
+import { type Job, type JobContext, RunningJob, encodeValue } from './context.js';
 import { parseGuarded } from './integers.js';
 import type { Attempt, JobQueue } from './queue.js';
 import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema, describe } from './sender.js';
@@ -110,6 +110,9 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
       return encodeValue(context.transport.codec, 'result', result);
     } catch (error) {
       throw this.#givesUpOn(error) ? insteadOf(error, new DeadLetter(textOf(error), { cause: error })) : error;
+    } finally {
+      const stored = RunningJob.finish(job);
+      if (stored) await stored;
     }
   }
 
@@ -127,7 +130,7 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
 
   #start(attempt: Attempt, args: unknown, job: Job): unknown {
     const handler = this.#handler;
-    // Only a job that a test has written by hand lacks `log`.
+    // Only a job that a test has written by hand lacks `log`, `memo` and `emit`.
     const handle = (): unknown => handler(args, job as JobContext);
     return attempt instanceof Delivery ? startHandler(attempt, handle) : handle();
   }

@@ -9,6 +9,7 @@ import { JobError, LanewayError, NEEDS_UPGRADE, checkInteger, checkName, checkOp
 import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
 import type * as wire from '../wire.js';
+import { type FollowOptions, type JobEvent, follow } from './follow.js';
 import { Statuses } from './statuses.js';
 
 const PAGE_SIZE = 100;
@@ -74,6 +75,15 @@ export class JobHandle<R = unknown> {
     throw Object.assign(new JobError(text, { code: `job_${state}` }), details);
   }
 
+  /**
+   * Yields the job's events from its beginning, or `after` one of them, until its `end`. It goes on through a failover
+   * without a gap or a repeat. Each follower holds a connection.
+   */
+  async *follow(options: FollowOptions = {}): AsyncGenerator<JobEvent<R>> {
+    if (this.#isPending && !testMode.standIn) await this.#wait({}, () => this.status());
+    yield* follow(this.#transport, this.id, options) as AsyncGenerator<JobEvent<R>>;
+  }
+
   /** Removes the job's message, also while it runs. Returns false if the job has succeeded. */
   cancel(): Promise<boolean> {
     return unlessEnded(this.#transport.call('POST /v1/jobs/{id}/cancel', { parameter: this.id, body: '{}' }));
@@ -91,11 +101,14 @@ export class JobHandle<R = unknown> {
   }
 
   /** A pending job has the delivery timeout to appear. */
-  async #wait(options: WaitOptions): Promise<wire.Job> {
+  async #wait(
+    options: WaitOptions,
+    read = (left: WaitOptions): Promise<wire.Job> => poll(this.#transport, 'GET /v1/jobs/{id}', this.id, left),
+  ): Promise<wire.Job> {
     const startedAt = performance.now();
     for (let left = options; ;) {
       try {
-        return await poll(this.#transport, 'GET /v1/jobs/{id}', this.id, left);
+        return await read(left);
       } catch (error) {
         if (!this.#isPending || !(error instanceof LanewayError) || !['job_not_found', 'http_404'].includes(error.code))
           throw error;

@@ -8,7 +8,7 @@ import { DeadLetter } from '../errors.js';
  * Parses JSON text so that reading a rounded integer throws `DeadLetter`. The rest of the value stays usable.
  * @internal
  */
-export function parseGuarded(what: 'arguments' | 'results', text: string): unknown {
+export function parseGuarded(what: 'arguments' | 'results' | 'memo', text: string): unknown {
   const get = (): never => {
     throw new DeadLetter(`invalid ${what}: an integer beyond 2^53 needs a client with { bigints: true }`);
   };

@@ -5,6 +5,7 @@ import { checkOptions, invalid, printable } from '../errors.js';
 import { lineOf } from '../worker/job-log.js';
 import type { JobCall } from './call.js';
 import { type Job, type JobContext, encodeProgress, keyedCalls } from './context.js';
+import { Memos, type Store } from './memos.js';
 
 export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'log' | 'results' | 'add'>> {
   /** What `job.results` returns for each step. */
@@ -18,8 +19,18 @@ export interface TestJob extends Job {
   readonly logged?: string[];
 }
 
+/** These are no members of `TestJob`, to which a program may have added its own. */
+type Stored = {
+  /** The stored values by key. Give them to `testJob` to skip those calls. */
+  readonly memos: Record<string, unknown>;
+  /** What the handler has given to `emit`, after JSON. */
+  readonly emitted: unknown[];
+};
+
 /** The second argument of a job's `run`. */
-export function testJob(fields: TestJobFields & Pick<JobContext, 'group'> = {}): TestJob & JobContext {
+export function testJob(
+  fields: TestJobFields & Pick<JobContext, 'group'> & Partial<Pick<Stored, 'memos'>> = {},
+): TestJob & JobContext & Stored {
   checkOptions('testJob', fields, [
     'id',
     'name',
@@ -35,15 +46,18 @@ export function testJob(fields: TestJobFields & Pick<JobContext, 'group'> = {}):
     'wakeValue',
     'signal',
     'results',
+    'memos',
   ]);
   const { results = {}, ...given } = fields;
   const logged: string[] = [];
+  const stored: Stored = { memos: { ...fields.memos }, emitted: [] };
+  const memos = new Memos(inMemory(stored), exactCodec);
   let hasWarned = false;
   const warn = (why: string): void => {
     if (!hasWarned) console.warn(`laneway: a test job ${printable(why)}`);
     hasWarned = true;
   };
-  const job: TestJob & JobContext = {
+  const job: TestJob & JobContext & Stored = {
     id: undefined,
     attempt: 1,
     sleeps: 0,
@@ -53,6 +67,9 @@ export function testJob(fields: TestJobFields & Pick<JobContext, 'group'> = {}):
     lastProgress: undefined,
     signal: new AbortController().signal,
     ...given,
+    ...stored,
+    memo: (key, call, ...args) => memos.memo(key, () => call(...args)) as Promise<never>,
+    emit: (value) => memos.emit(value),
     added: {},
     logged,
     log: (text) => void logged.push(lineOf(text)),
@@ -76,4 +93,22 @@ export function testJob(fields: TestJobFields & Pick<JobContext, 'group'> = {}):
     },
   };
   return job;
+}
+
+function inMemory({ memos, emitted }: Stored): Store {
+  const given = new Map(
+    Object.entries(memos).map(([key, value]) => [key, { text: exactCodec.encode(value), output: [] }]),
+  );
+  return {
+    nextPlace: 0,
+    check: () => undefined,
+    fail: (error) => error as Error,
+    load: () => Promise.resolve(given),
+    add(list, text) {
+      const { key, value } = exactCodec.decode(text) as { key: string; value: unknown };
+      if (list === 'memos') memos[key] = value;
+      else emitted.push(value);
+      return undefined;
+    },
+  };
 }

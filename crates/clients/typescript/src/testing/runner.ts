@@ -2,6 +2,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
+import { exactCodec } from '../codec.js';
 import { DeadLetter, LanewayError, Postpone, Sleep } from '../errors.js';
 import { maxAttemptsOf } from '../job/context.js';
 import { ATTEMPTS } from '../job/defaults.js';
@@ -147,7 +148,7 @@ function noteFailure(sent: Entry['sent'], error: unknown, maxAttempts: number): 
 }
 
 async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<void> {
-  const { sent, body, workflow, step } = entry;
+  const { sent, body, workflow, step, events } = entry;
   const { codec } = queue.context.transport;
   const progress = entry.progress === undefined ? undefined : codec.decode(entry.progress);
   const wake = {
@@ -162,12 +163,23 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     workflow,
     step,
     progress,
+    outputs: events.output.length,
+    memos: events.memos.length,
     maxAttempts: sent.options.maxAttempts as number | undefined,
   };
   const delivery = new Delivery(
-    { ...sent, body, data: codec.decode(body), attempt: ++sent.attempts, job: record, keepsLog: true },
-    '',
+    {
+      ...sent,
+      body,
+      data: codec.decode(body),
+      attempt: ++sent.attempts,
+      job: record,
+      keepsLog: true,
+      keepsOutput: true,
+    },
+    sent.id,
   );
+  events.add('start', { attempt: sent.attempts, at: new Date().toISOString() });
   let state: typeof sent.state = 'succeeded';
   sent.state = 'running';
   try {
@@ -182,6 +194,7 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     }
   }
   entry.progress = delivery.progress ?? entry.progress;
+  if (delivery.progress) events.add('progress', { value: exactCodec.decode(delivery.progress) });
   if (delivery.log) {
     const { lines = [], dropped = 0 } = entry.log ?? {};
     const added = delivery.log.lines.map(({ atMs, text }) => ({
@@ -189,6 +202,7 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
       attempt: delivery.attempt,
       text,
     }));
+    for (const line of added) events.add('log', line);
     entry.log = { lines: [...lines, ...added], dropped: dropped + delivery.log.dropped };
   }
   // It may have been cancelled meanwhile.

@@ -59,10 +59,14 @@ export class StandIn {
   async finish(id: string): Promise<void> {
     await this.#runner?.run([id], true);
     const state = this.store.jobs.get(id)?.sent.state ?? this.store.flows.get(id)?.state;
-    if (state ? !hasEnded(state) : !testMode.redirect)
-      throw new LanewayError(`nothing runs ${id} in this test mode, so a wait for it would not end`, {
-        code: 'test_mode',
-      });
+    if (state ? !hasEnded(state) : !testMode.redirect) throw endlessWait(id);
+  }
+
+  /** The JSON text of a job's events, or nothing if the broker of `redirect` has the job. */
+  async events(id: string, after: string | null | undefined): Promise<Iterable<string> | undefined> {
+    const entry = this.store.jobs.get(id);
+    await (entry ? this.#runner?.run([id], true) : this.finish(id));
+    return entry && eventsOf(entry, after);
   }
 
   /** Returns the JSON text of the response, or nothing if the broker of `redirect` should respond. */
@@ -74,6 +78,7 @@ export class StandIn {
       (entry && jobResponse(route, entry, body)) ??
       (route === 'GET /v1/queues/{id}/unique-job' ? this.#findJob(name, request) : undefined) ??
       (flow && this.#flowResponse(route, flow, step, { ...request, body }, codec)) ??
+      this.#runResponse(route, body) ??
       this.#sendResponse(route, name, body, codec);
     if (response) return toJson(response, { bigints: true });
     if (testMode.redirect) return undefined;
@@ -95,6 +100,22 @@ export class StandIn {
         return statusOfJob(entry);
     }
     throw errorOf('job_not_found', 'no job holds this key', 404);
+  }
+
+  /** A receipt is the job's id. */
+  #runResponse(route: keyof wire.Routes, body: unknown): object | undefined {
+    if (route === 'POST /v1/queues/{id}/memos') {
+      const entry = this.store.jobs.get((body as wire.MemosRequest).receipt);
+      return entry && { memos: entry.events.memos };
+    }
+    if (route !== 'POST /v1/queues/{id}/append') return undefined;
+    const results = (body as wire.AppendRequest).receipts.map((item) => {
+      const entry = this.store.jobs.get(item.receipt);
+      if (entry?.sent.state !== 'running') return { error: { code: 'receipt_expired', message: 'the job has ended' } };
+      entry.events.append(item);
+      return { ok: true };
+    });
+    return { results };
   }
 
   #sendResponse(route: keyof wire.Routes, queue: string, body: unknown, codec: Codec): object | undefined {
@@ -182,6 +203,21 @@ function jobResponse(route: keyof wire.Routes, entry: Entry, body: unknown): obj
     return undefined;
   }
   return statusOfJob(entry);
+}
+
+function* eventsOf(entry: Entry, after: string | null | undefined): Generator<string> {
+  if (after === 'end') return;
+  yield* entry.events.texts.slice(Number(after ?? 0));
+  const { id, state, result, error, reason } = statusOfJob(entry);
+  if (!hasEnded(state)) throw endlessWait(id);
+  const outcome = state === 'succeeded' ? { result } : { error: error ?? undefined, reason: reason ?? undefined };
+  yield exactCodec.encode({ id: 'end', kind: 'end', state, ...outcome });
+}
+
+function endlessWait(id: string): LanewayError {
+  return new LanewayError(`nothing runs ${id} in this test mode, so a wait for it would not end`, {
+    code: 'test_mode',
+  });
 }
 
 function isSleeping({ sent, sleeps }: Entry): boolean {

@@ -5,6 +5,7 @@ import { randomUUID } from 'node:crypto';
 import type { Codec } from '../codec.js';
 import { errorOf } from '../errors.js';
 import type * as wire from '../wire.js';
+import { Events } from './events.js';
 
 /** A message or job that the application has sent. */
 export interface SentMessage {
@@ -34,6 +35,7 @@ export interface Entry {
   readonly body: string;
   readonly isJob: boolean;
   readonly sentAt: string;
+  readonly events: Events;
   readonly workflow?: string;
   readonly step?: string;
   /** JSON text, so that each client reads it with its own codec. */
@@ -135,7 +137,7 @@ export class Store {
       result: undefined,
       error: undefined,
     };
-    const entry = { sent, body, sentAt: new Date().toISOString(), ...kind };
+    const entry = { sent, body, sentAt: new Date().toISOString(), events: new Events(), ...kind };
     this.sent.push(sent);
     (kind.isJob ? this.jobs : this.messages).set(sent.id, entry);
     return entry;

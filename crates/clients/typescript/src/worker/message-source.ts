@@ -18,6 +18,7 @@ import type {
   SettleResponse,
   SettleResult,
   VisibilityChange,
+  WorkerHints,
 } from '../wire.js';
 import { sendWithDetails } from './details.js';
 import { canDeadLetter, isLastFailure } from './fate.js';
@@ -168,7 +169,7 @@ export class MessageSource implements Source<string> {
       const results = body.acks?.map((result) => (result.error?.code === 'payload_too_large' ? undefined : result));
       const verdicts = ack.judge(Array<Verdict>(acks.length).fill('ok'), results);
       return {
-        deliveries: body.messages.map((message) => this.#delivery(message, hints?.keepsLogs === true)),
+        deliveries: body.messages.map((message) => this.#delivery(message, hints)),
         bytes: text.length,
         hints,
         verdicts,
@@ -398,7 +399,7 @@ export class MessageSource implements Source<string> {
 
   #delivery(
     { messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage,
-    keepsLogs: boolean,
+    hints: WorkerHints | null | undefined,
   ): Delivery<string> {
     const lane = groupId ?? undefined;
     // Only from feature level 9 does its absence mean that a limit ends the job.
@@ -413,7 +414,8 @@ export class MessageSource implements Source<string> {
         attempt: receiveCount,
         attributes,
         job: job ?? undefined,
-        keepsLog: keepsLogs && Boolean(job),
+        keepsLog: hints?.keepsLogs === true && Boolean(job),
+        keepsOutput: hints?.keepsOutput === true,
       },
       receipt,
     );

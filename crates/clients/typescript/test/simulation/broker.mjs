@@ -1,4 +1,6 @@
 // One standard queue with the defaults for jobs. Of the jobs with the same group or unique key, one runs at a time.
+import assert from 'node:assert/strict';
+
 const ATTEMPTS = 10;
 const TICK_MS = 100;
 const QUEUE = {
@@ -8,6 +10,13 @@ const QUEUE = {
 };
 
 export const failure = (code) => ({ error: { code, message: code, retryable: false } });
+
+/** A repeat must be unchanged. */
+function append(job, { at, output, memos }) {
+  const [stored, added] = output ? [job.output, output] : [job.memos, memos];
+  if (at === stored.length) stored.push(...added);
+  else assert.deepEqual(stored.slice(at), added);
+}
 
 export class Broker {
   /** By receipt, also after they have ended. */
@@ -27,7 +36,7 @@ export class Broker {
     this.#clock = clock;
     this.#onEnd = onEnd;
     const initial = { state: 'ready', readyAt: 0, attempts: 0, deliveries: 0, expiries: 0, unconfirmed: 0 };
-    this.jobs = sent.map((job, id) => ({ ...initial, ...job, id: String(id) }));
+    this.jobs = sent.map((job, id) => ({ ...initial, ...job, id: String(id), output: [], memos: [] }));
     this.#tick();
   }
 
@@ -43,6 +52,7 @@ export class Broker {
   serve(request, respond) {
     const { verb, json, headers, path } = request;
     if (verb === 'watch') return this.#watch(request, respond);
+    if (verb === 'memos') return this.#readMemos(json, respond);
     if (json.receipts) return respond(200, { results: json.receipts.map((item) => this.#settle(verb, item)) });
     if (path.startsWith('/v1/jobs/')) return respond(200, { state: this.jobs[verb].state });
     if (verb !== 'receive') return respond(200, { q: QUEUE, schedules: { schedules: [] }, livez: {} }[verb]);
@@ -59,6 +69,7 @@ export class Broker {
       const leases = messages.map(({ receipt }) => this.leases.get(receipt));
       const mayPrefetchJobs = this.hasJobHints && leases.every(({ mayWait }) => mayWait);
       const hints = { mayPrefetch: false, needsBackoff: false, acksTakeResults: this.hasJobHints, mayPrefetchJobs };
+      hints.keepsOutput = true;
       if (this.canWatch) Object.assign(hints, { canWatch: true, takesReasons: true });
       if (json.prefetch && !mayPrefetchJobs)
         for (const { receipt } of messages.splice(json.maxMessages - json.prefetch)) this.#settle('release', receipt);
@@ -66,6 +77,13 @@ export class Broker {
       respond(200, { messages, acks, hints: leases.length > 0 ? hints : undefined });
     };
     poll();
+  }
+
+  #readMemos({ receipt, cursor = '0' }, respond) {
+    const { job } = this.leases.get(receipt);
+    if (job.lease?.receipt !== receipt) return respond(409, failure('receipt_expired'));
+    const [memo, next] = job.memos.slice(Number(cursor));
+    respond(200, { memos: [memo], nextCursor: next ? String(Number(cursor) + 1) : null });
   }
 
   #watch({ json, isOpen }, respond) {
@@ -95,6 +113,8 @@ export class Broker {
       job.lease = { job, receipt, receiveId, confirmStart, at: this.#clock.now, leftMs: json.visibilityTimeout * 1000 };
       job.lease.mayWait = Boolean(name) && job.attempts === 1 && limit >= 5 && !job.key;
       this.leases.set(receipt, job.lease);
+      job.lease.firstPlace = job.output.length;
+      const lengths = { outputs: job.output.length, memos: job.memos.length };
       messages.push({
         messageId: id,
         receipt,
@@ -102,7 +122,7 @@ export class Broker {
         groupId: job.key === 'group' ? job.key : undefined,
         receiveCount: job.attempts,
         attributes: { job: name, receipt },
-        job: name && { id, maxAttempts, confirmStart, expiries, progress, unique: job.key === 'unique' },
+        job: name && { id, maxAttempts, confirmStart, expiries, progress, unique: job.key === 'unique', ...lengths },
       });
     }
     return messages;
@@ -111,8 +131,9 @@ export class Broker {
   #settle(verb, item) {
     const lease = this.leases.get(item.receipt ?? item);
     if (lease.job.lease !== lease) return failure('receipt_expired');
-    if (verb === 'sleep' && this.isDiskLow) return failure('storage_full');
+    if (['sleep', 'append'].includes(verb) && this.isDiskLow) return failure('storage_full');
     if (verb === 'start') lease.confirmStart = false;
+    else if (verb === 'append') append(lease.job, item);
     else if (verb === 'visibility') lease.leftMs = item.visibilityTimeout * 1000;
     else this.#end(lease, verb, item);
     lease.job.progress = item.progress ?? lease.job.progress;

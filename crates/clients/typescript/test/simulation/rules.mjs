@@ -1,13 +1,25 @@
 // The rules of docs/workers.md. A lease has the latest `run` of its handler, and an `excuse` if no worker could keep it.
 
+/** What a follower shows of the run whose output starts at this place. */
+export function textOf(output, firstPlace) {
+  const expand = (entry) => entry.repeat?.flatMap((span) => output.slice(...span)) ?? entry;
+  return output
+    .slice(firstPlace)
+    .flatMap(expand)
+    .map(({ value }) => value)
+    .join('');
+}
+
 /** Checks the end of a lease, and yields each violation. */
-export function* checkLease({ job, run, excuse, at, readAt, item }, verb) {
+export function* checkLease({ job, run, excuse, at, readAt, item, firstPlace }, verb) {
   if (verb === 'cancel') return;
   if (verb === 'expiry' && readAt !== undefined && !excuse) yield 'rule 1: it got no outcome';
   const isSpent = run?.verb === 'nack' && verb === 'dead-letter' && job.attempts >= job.limit;
   if (verb !== 'expiry' && run?.verb && run.verb !== verb && !isSpent) yield `rule 1: its ${run.verb} became ${verb}`;
   if (item.interrupted && (!run || run.gaveBack)) yield 'its timeline shows an interruption that it did not have';
   if (verb === 'ack' && job.name && item.result !== job.id) yield 'rule 1: its result is lost';
+  if (verb !== 'expiry' && run?.emitted && !run.signal.aborted && textOf(job.output, firstPlace) !== run.emitted)
+    yield `its output is ${textOf(job.output, firstPlace)}, and not ${run.emitted}`;
 
   const isOwnFault = run?.hasFailed || job.does === 'crash' || (job.does === 'unknown' && job.deliveries >= 10);
   // Rule 5 wins for a job that must not start twice.

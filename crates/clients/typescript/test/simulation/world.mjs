@@ -25,7 +25,7 @@ export function seededRandom(seed) {
   return () => createHash('sha256').update(`${seed} ${count++}`).digest().readUInt32BE() / 2 ** 32;
 }
 
-/** Each gets the `World`, the job, and whether this is the job's first run. */
+/** Each gets the `World`, the job, whether this is the job's first run, and the run with its `context`. */
 export const HANDLERS = {
   return() {},
   wait: ({ process }, { ms }) => process.sleep(ms),
@@ -40,6 +40,22 @@ export const HANDLERS = {
   awaitAndBlock: (world, { ms }) => world.process.sleep(10).then(() => world.block(ms, true)),
   hang: ({ process }, _, isFirst) => isFirst && process.sleep(70_000),
   crash: (world, job) => world.process.sleep(50).then(() => world.crash(job)),
+  async memo(world, job, isFirst, run) {
+    const { process } = world;
+    const call = async (key) => {
+      if (!run.lease.verb && job.memos.some((memo) => memo.key === key)) world.violate(run, 'a stored call runs again');
+      await run.context.emit(key);
+      await process.sleep(job.ms / 4);
+      await run.context.emit(key.toUpperCase());
+      return key;
+    };
+    for (const key of 'abc') {
+      if ((await run.context.memo(key, call, key)) !== key) world.violate(run, 'a memo has another value');
+      await run.context.emit('.');
+      run.emitted = `${run.emitted ?? ''}${key}${key.toUpperCase()}.`;
+      if (isFirst && key === 'b') throw new Error('once');
+    }
+  },
   unknown: assert.fail,
 };
 
@@ -85,6 +101,7 @@ export class World {
   #stall = { ms: 0, until: 0 };
   #faultAt = -Infinity;
   #stoppedAt;
+  #hadLowDisk = false;
 
   /**
    * A job has `does`, and perhaps `ms`, `key`, `readyAt`, the `maxAttempts` of its send and its `declared` options.
@@ -118,6 +135,10 @@ export class World {
     }
     assert(this.#violations.length === 0, this.#violations[0]);
     return this;
+  }
+
+  violate({ lease }, text) {
+    this.#report(lease, [text]);
   }
 
   during(set) {
@@ -170,7 +191,7 @@ export class World {
     const note = (text) => this.log.push(text);
     const client = new this.library.Client({ urls: '127.0.0.1:1', logger: { warn: note, error: note } });
     const queue = client.messageQueue('q');
-    const handle = (data, { attributes, signal }) => this.#handle([{ data, attributes, signal }]);
+    const handle = (data, job) => this.#handle([{ data, attributes: job.attributes, signal: job.signal }], job);
     queue.job('other', handle);
     for (const [name, { does, declared }] of new Map(this.broker.jobs.map((job) => [job.name, job])))
       if (name && does !== 'unknown') queue.job(name, handle, declared);
@@ -192,7 +213,7 @@ export class World {
   }
 
   /** Every handler changes its data. A batch does what its last message says. */
-  async #handle(messages) {
+  async #handle(messages, context) {
     const { process } = this;
     if (!process.isAlive) return never();
     let isFirst;
@@ -203,7 +224,7 @@ export class World {
       if (this.#plan.checksWaits) this.#report(lease, checkWait(lease, this.clock.now));
       data.price *= 100;
       isFirst = earlier.length === 0;
-      const run = { lease, signal, isRunning: () => process.isAlive && run.endedAt === undefined };
+      const run = { lease, signal, context, isRunning: () => process.isAlive && run.endedAt === undefined };
       run.at = this.clock.now;
       run.beside = this.runs.filter((other) => other.isRunning()).length;
       signal.onabort = () => (run.hasFailed ||= signal.reason.code === 'handler_timeout');
@@ -213,7 +234,7 @@ export class World {
     const { job } = runs.at(-1).lease;
     let verb = 'ack';
     try {
-      await (HANDLERS[job.does] ?? SCRIPTED_HANDLERS[job.does])(this, job, isFirst);
+      await (HANDLERS[job.does] ?? SCRIPTED_HANDLERS[job.does])(this, job, isFirst, runs.at(-1));
       return job.id;
     } catch (error) {
       verb = VERBS[error.name] ?? 'nack';
@@ -233,8 +254,9 @@ export class World {
     request.verb = request.path.split('?')[0].split('/').at(-1);
     request.json = JSON.parse(request.body ?? '{}');
     this.requests.push(request);
+    this.#hadLowDisk ||= this.broker.isDiskLow;
     const items = request.json.receipts ?? request.json.ack ?? request.json.results ?? [];
-    if (request.verb !== 'visibility' && request.verb !== 'watch')
+    if (!['visibility', 'watch', 'append'].includes(request.verb))
       for (const item of items) this.#onSent(this.broker.leases.get(item.receipt ?? item));
     const fault = this.broker.hasQuorum ? this.#plan.fault(request) : 503;
     // A failed watch excuses nothing.
@@ -254,7 +276,10 @@ export class World {
     if (!run?.verb || run.verb === 'release' || run.isSent) return;
     run.isSent = true;
     const ms = this.#freeMs - run.endedAt;
-    if (ms > OUTCOME_DELAY_MS_MAX && job.key !== 'group') this.#report(lease, [`rule 2: its outcome waited ${ms} ms`]);
+    // An outcome waits for its job's output.
+    const isHeld = job.does === 'memo' && (this.#freeMs - this.#faultAt < 60_000 || this.#hadLowDisk);
+    if (ms > OUTCOME_DELAY_MS_MAX && job.key !== 'group' && !isHeld)
+      this.#report(lease, [`rule 2: its outcome waited ${ms} ms`]);
   }
 
   #onEnd(lease, verb) {

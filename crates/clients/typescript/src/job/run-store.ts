@@ -1,0 +1,214 @@
+/** The memos and the output of one run of a job, on their way to and from the broker. */
+
+import { nextTurn, sleep } from '../clock.js';
+import { exactCodec } from '../codec.js';
+import { DeadLetter, LanewayError, Postpone, errorOf, needsLevel9, textOf } from '../errors.js';
+import type { Delivery } from '../message.js';
+import { isTooLarge, sendSplitting } from '../split.js';
+import { testMode } from '../testing/switches.js';
+import { type Transport, backoffMs } from '../transport.js';
+import type { List, Store, StoredMemo } from './memos.js';
+
+/** The broker's limits. */
+const ENTRIES_MAX = 1_000;
+const ITEMS_MAX = 100;
+/** A larger entry travels alone. A request then stays below nginx's default limit of 1 MiB. */
+const REQUEST_BYTES = 512 << 10;
+/** Beyond this, `emit` waits. */
+const UNSTORED_BYTES_MAX = 1 << 20;
+/** Output waits this long for more, also of other jobs. */
+const LINGER_MS = 10;
+
+interface Entry {
+  readonly list: List;
+  readonly text: string;
+  readonly bytes: number;
+  onStored?: (error?: Error) => void;
+}
+
+/**
+ * Stores the entries in order. Its first failure ends it.
+ * @internal
+ */
+export class RunStore implements Store {
+  nextPlace: number;
+  readonly #transport: Transport;
+  readonly #delivery: Delivery<string>;
+  readonly #lengths: Record<List, number>;
+  #memos: Promise<Map<string, StoredMemo>> | undefined;
+  readonly #unstored: Entry[] = [];
+  #unstoredBytes = 0;
+  #writing: Promise<void> | undefined;
+  #error: Error | undefined;
+  #isLost = false;
+
+  constructor(transport: Transport, delivery: Delivery<string>) {
+    if (!delivery.keepsOutput) this.#error = needsLevel9("a job's memo or output");
+    else if (!delivery.job)
+      this.#error = new LanewayError('this job has no record for memos or output: send it with keepMs', {
+        code: 'no_record',
+      });
+    this.#transport = transport;
+    this.#delivery = delivery;
+    this.#lengths = { output: delivery.job?.outputs ?? 0, memos: delivery.job?.memos ?? 0 };
+    this.nextPlace = this.#lengths.output;
+  }
+
+  check(): void {
+    this.#delivery.throwIfCancelled();
+    if (this.#error) throw this.#error;
+  }
+
+  fail(error: unknown): Error {
+    const { code } = error as LanewayError;
+    if (code === 'receipt_expired' || code === 'invalid_receipt') {
+      this.#isLost = true;
+      this.#delivery.cancel((this.#error ??= new LanewayError('the lease has ended', { code: 'lease_lost' })));
+    } else if (code === 'payload_too_large' || isTooLarge(error)) {
+      // Another attempt would meet the same limit.
+      this.#error ??= new DeadLetter(`payload_too_large: ${textOf(error)}`);
+    }
+    return (this.#error ??= code === 'no_such_route' ? needsLevel9("a job's memo or output") : (error as Error));
+  }
+
+  load(): Promise<Map<string, StoredMemo>> {
+    return (this.#memos ??= this.#readMemos().catch((error: unknown) => Promise.reject(this.fail(error))));
+  }
+
+  add(list: List, text: string): Promise<void> | undefined {
+    if (this.#error) throw this.#error;
+    const entry: Entry = { list, text, bytes: Buffer.byteLength(text) };
+    this.#unstored.push(entry);
+    this.#unstoredBytes += entry.bytes;
+    if (list === 'output') this.nextPlace++;
+    this.#writing ??= this.#write();
+    if (list === 'output' && this.#unstoredBytes <= UNSTORED_BYTES_MAX) return undefined;
+    return new Promise((resolve, reject) => (entry.onStored = (error) => (error ? reject(error) : resolve())));
+  }
+
+  /** The outcome ends the lease, so the output must be stored first. It throws what replaces that outcome. */
+  async finish(): Promise<void> {
+    while (this.#writing && !this.#delivery.signal.aborted) await this.#writing;
+    const error = this.#error;
+    this.#error ??= new LanewayError("the job's handler has returned, so it can store no more", { code: 'run_ended' });
+    // The broker refuses this too, and the worker logs the job as cancelled and not as failed.
+    if (this.#isLost) throw new Postpone(0);
+    if (error && !this.#delivery.signal.aborted) throw error;
+  }
+
+  async #readMemos(): Promise<Map<string, StoredMemo>> {
+    const { queue, receipt, job } = this.#delivery;
+    const memos = new Map<string, StoredMemo>();
+    for (let cursor: string | undefined, hasMore = Boolean(job?.memos); hasMore; hasMore = cursor !== undefined) {
+      const request = { parameter: queue, body: { receipt, ...(cursor && { cursor }) }, codec: exactCodec };
+      const page = await this.#retry(() => this.#transport.request('POST /v1/queues/{id}/memos', request));
+      for (const { key, value, output } of page.memos)
+        memos.set(key, { text: exactCodec.encode(value ?? null), output: output ?? [] });
+      cursor = page.nextCursor ?? undefined;
+    }
+    return memos;
+  }
+
+  async #write(): Promise<void> {
+    try {
+      do {
+        const isAwaited = this.#unstored.some(({ list, onStored }) => onStored ?? list === 'memos');
+        await (isAwaited || testMode.standIn ? undefined : nextTick());
+        let bytes = 0;
+        const fits = (entry: Entry, at: number): boolean => (bytes += entry.bytes) <= REQUEST_BYTES || at === 0;
+        const entries = this.#unstored.slice(0, ENTRIES_MAX).filter(fits);
+        await this.#store(entries);
+        for (const entry of this.#unstored.splice(0, entries.length)) {
+          this.#unstoredBytes -= entry.bytes;
+          this.#lengths[entry.list]++;
+          entry.onStored?.();
+        }
+      } while (this.#unstored.length > 0);
+    } catch (cause) {
+      const error = this.fail(cause);
+      for (const { onStored } of this.#unstored.splice(0)) onStored?.(error);
+    }
+    this.#writing = undefined;
+  }
+
+  #store(entries: readonly Entry[]): Promise<void> {
+    const { queue, receipt } = this.#delivery;
+    // Output comes first, because a memo refers to it.
+    const items = (['output', 'memos'] as const).flatMap((list) => {
+      const texts = entries.filter((entry) => entry.list === list).map(({ text }) => text);
+      const head = `"receipt":${JSON.stringify(receipt)},"at":${this.#lengths[list]}`;
+      return texts.length > 0 ? `{${head},"${list}":[${texts.join()}]}` : [];
+    });
+    return this.#retry(async () => {
+      for (const error of await append(this.#transport, queue, items)) if (error) throw error;
+    });
+  }
+
+  /** Even a job that was told to stop makes one attempt, which may save a call. */
+  async #retry<T>(request: () => Promise<T>): Promise<T> {
+    for (let failures = 0, hasWarned = false; ; failures++) {
+      try {
+        return await request();
+      } catch (error) {
+        if (!(error instanceof LanewayError) || !error.retryable) throw error;
+        this.#delivery.throwIfCancelled();
+        if (!hasWarned && (hasWarned = ['storage_full', 'limit_reached'].includes(error.code)))
+          this.#transport.warn(
+            `job ${this.#delivery.job?.id} waits for room for its memos or output: ${error.message}`,
+          );
+        await sleep(backoffMs(failures));
+      }
+    }
+  }
+}
+
+let tick: Promise<unknown> | undefined;
+
+/** All jobs send their output at the same times, and so share requests. */
+function nextTick(): Promise<unknown> {
+  return (tick ??= sleep(LINGER_MS).then(() => (tick = undefined)));
+}
+
+type Results = (LanewayError | undefined)[];
+
+interface Append {
+  readonly items: string[];
+  bytes: number;
+  readonly results: Promise<Results>;
+}
+
+/** By queue, the request that more items can still join. */
+const openAppends = new WeakMap<Transport, Map<string, Append>>();
+
+async function append(transport: Transport, queue: string, added: readonly string[]): Promise<Results> {
+  const open = openAppends.get(transport) ?? new Map<string, Append>();
+  openAppends.set(transport, open);
+  const bytes = added.reduce((sum, item) => sum + Buffer.byteLength(item), 0);
+  let request = open.get(queue);
+  if (!request || request.items.length + added.length > ITEMS_MAX || request.bytes + bytes > REQUEST_BYTES) {
+    const items: string[] = [];
+    const results = nextTurn().then(() => {
+      if (open.get(queue)?.items === items) open.delete(queue);
+      return sendSplitting(items, (part) => post(transport, queue, part));
+    });
+    open.set(queue, (request = { items, bytes: 0, results }));
+  }
+  request.bytes += bytes;
+  const end = request.items.push(...added);
+  return (await request.results).slice(end - added.length, end);
+}
+
+async function post(transport: Transport, queue: string, items: readonly string[]): Promise<Results> {
+  try {
+    const request = { parameter: queue, body: `{"receipts":[${items.join()}]}` };
+    const { results } = await transport.request('POST /v1/queues/{id}/append', request);
+    return results.map(({ error }) => {
+      if (!error) return undefined;
+      const failure = errorOf(error.code, error.message);
+      return error.retryable ? Object.assign(failure, { retryable: true }) : failure;
+    });
+  } catch (error) {
+    if (isTooLarge(error) && items.length > 1) throw error;
+    return items.map(() => error as LanewayError);
+  }
+}
