@@ -2,6 +2,7 @@
 
 pub(crate) mod error_rules;
 pub(crate) mod event_stream;
+mod follow;
 pub(crate) mod handle;
 pub(crate) mod named;
 pub(crate) mod queue;

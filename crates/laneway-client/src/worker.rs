@@ -12,6 +12,7 @@ mod identity;
 mod job;
 mod log;
 mod lost_receives;
+mod memos;
 mod message;
 mod named;
 mod planner;
@@ -23,6 +24,7 @@ mod retries;
 mod run;
 mod schedule;
 mod split;
+mod store;
 mod suspects;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -30,7 +32,7 @@ mod transaction;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -85,6 +87,7 @@ pub struct Worker {
     /// The queue is known to limit its messages in flight.
     limits_in_flight: bool,
     lost_receives: Arc<LostReceives>,
+    lingering: Arc<Mutex<Vec<store::Lingering>>>,
     /// Set once it runs.
     identity: Option<Arc<str>>,
     confirmed_acks: Option<mpsc::UnboundedSender<usize>>,
@@ -111,6 +114,7 @@ impl Queue {
             job_names: BTreeSet::new(),
             limits_in_flight: false,
             lost_receives: Arc::default(),
+            lingering: Arc::default(),
             identity: None,
             confirmed_acks: None,
         }

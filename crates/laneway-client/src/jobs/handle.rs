@@ -14,12 +14,12 @@ use crate::failover::{RETRY_TIMEOUT, unique_id};
 use crate::{Client, Cluster, LanewayError, Queue};
 
 /// The broker does not hold a long poll for a job that it lacks.
-const UNSENT_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const UNSENT_PAUSE: Duration = Duration::from_millis(250);
 
 /// A job whose result is an `R`.
 #[derive(Clone, Debug)]
 pub struct JobHandle<R> {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     id: String,
     pub(super) is_duplicate: bool,
     /// The job may reach the broker later, from a transaction or the outbox.

@@ -18,7 +18,7 @@ use super::{Failure, Message};
 use crate::encode::to_json;
 use crate::{Call, Client, Cluster, LanewayError};
 
-const RESULT_BYTES_MAX: usize = 1 << 20;
+pub(super) const RESULT_BYTES_MAX: usize = 1 << 20;
 const PROGRESS_BYTES_MAX: usize = 4 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -239,7 +239,11 @@ impl Job {
     }
 }
 
-fn encode(what: &str, value: &(impl Serialize + ?Sized), bytes_max: usize) -> Result<Box<RawValue>, String> {
+pub(super) fn encode(
+    what: &str,
+    value: &(impl Serialize + ?Sized),
+    bytes_max: usize,
+) -> Result<Box<RawValue>, String> {
     let value = to_json(value).map_err(|error| format!("the {what} is not JSON: {error}"))?;
     match value.get().len() {
         bytes if bytes > bytes_max => Err(format!(

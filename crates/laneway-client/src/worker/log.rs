@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use laneway_wire::queues::{DeliveryLog, DeliveryLogLine, JobAck, ProgressChange};
+use laneway_wire::queues::{DeliveryLog, DeliveryLogLine, JobAck, JobAppend, ProgressChange};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -63,6 +63,12 @@ pub(super) trait Entry: Clone + Serialize + Send + Sync {
 }
 
 impl Entry for String {
+    fn remove_log(&mut self) -> bool {
+        false
+    }
+}
+
+impl Entry for JobAppend {
     fn remove_log(&mut self) -> bool {
         false
     }

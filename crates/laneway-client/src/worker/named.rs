@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use super::job::Job;
 use super::retries::UNKNOWN_JOB;
 use super::run::Handler;
+use super::store::{Closer, Store};
 use super::{Failure, Message, Worker, stop_signal};
 use crate::jobs::error_rules::ErrorRules;
 use crate::jobs::named::{NAME_ATTRIBUTE, decode_arguments};
@@ -86,9 +87,18 @@ impl JobWorker {
             let job = Job::from(message);
             let handling = handler(job.clone(), arguments);
             Box::pin(async move {
+                let _closer = Closer(job.message());
+                let run = async {
+                    let result = handling.await.and_then(|value| job.finish(&value));
+                    // The outcome ends the lease, so the output must be stored first.
+                    if let Some(store) = Store::existing(job.message()) {
+                        Box::pin(store.flush()).await?;
+                    }
+                    result
+                };
                 tokio::select! {
                     biased;
-                    result = async { job.finish(&handling.await?) } => result,
+                    result = run => result,
                     never = job.keep_sending_progress() => match never {},
                 }
             })

@@ -1,9 +1,14 @@
 //! Lets a test see what a handler's transactions would commit, without a broker.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use laneway_wire::queues::Memo;
 use laneway_wire::state::{KvOperation, TimerOperation};
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
+use super::store::Entry;
 use crate::LanewayError;
 
 /// The commits of a [test message](crate::Queue::test_message). Conditions and guards are not checked.
@@ -14,6 +19,8 @@ pub struct Recording(Arc<Mutex<State>>);
 struct State {
     commits: Vec<Commit>,
     logged: Vec<String>,
+    memos: BTreeMap<String, Value>,
+    emitted: Vec<Value>,
     error_code: Option<String>,
 }
 
@@ -54,6 +61,21 @@ impl Recording {
         self.state().logged.clone()
     }
 
+    /// What the handler has given to [`Job::emit`](crate::Job::emit).
+    pub fn emitted(&self) -> Vec<Value> {
+        self.state().emitted.clone()
+    }
+
+    /// The values of [`Job::memo`](crate::Job::memo), by key.
+    pub fn memos(&self) -> BTreeMap<String, Value> {
+        self.state().memos.clone()
+    }
+
+    /// Stores a memo as an earlier run would have. Call it before the handler.
+    pub fn set_memo(&self, key: &str, value: Value) {
+        self.state().memos.insert(key.to_owned(), value);
+    }
+
     /// Makes later commits fail with this error code, such as `ack_rejected`.
     pub fn fail_with(&self, code: &str) {
         self.state().error_code = Some(code.to_owned());
@@ -61,6 +83,23 @@ impl Recording {
 
     pub(super) fn log(&self, text: &str) {
         self.state().logged.push(text.to_owned());
+    }
+
+    pub(super) fn stored_memos(&self) -> Vec<Memo> {
+        let stored = |(key, value)| {
+            let mut memo = Memo::default();
+            (memo.key, memo.value) = (key, to_raw_value(&value).ok());
+            memo
+        };
+        self.memos().into_iter().map(stored).collect()
+    }
+
+    pub(super) fn store(&self, entry: Entry) {
+        let parse = |json: Option<Box<RawValue>>| serde_json::to_value(json).unwrap_or_default();
+        match entry {
+            Entry::Output(entry) => self.state().emitted.push(parse(entry.value)),
+            Entry::Memo(memo) => self.set_memo(&memo.key, parse(memo.value)),
+        }
     }
 
     pub(super) fn record(&self, commit: Commit) -> Result<(), LanewayError> {

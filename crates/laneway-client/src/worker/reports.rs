@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use super::confirm::Confirmation;
 use super::log::Log;
+use super::store::Store;
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
@@ -31,6 +32,8 @@ pub(super) struct Values {
     pub(super) dropped_progress: Option<usize>,
     /// The job whose handler was dropped after it had started.
     pub(super) interrupted: Option<usize>,
+    /// That of the latest job that has used memos or output.
+    pub(super) store: Option<Arc<Store>>,
     pub(super) confirmation: Option<Confirmation>,
 }
 

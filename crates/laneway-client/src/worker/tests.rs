@@ -117,6 +117,7 @@ fn draw_job(random: &mut StdRng) -> Plan {
         is_new: random.random_ratio(1, 8),
         has_progress: random.random_ratio(1, 3),
         has_result: random.random(),
+        has_memos: random.random_ratio(1, 4),
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::Message;
 use super::recording::{Commit, RecordedSend};
+use super::store::Store;
 use crate::failover::RETRY_TIMEOUT;
 use crate::handle::Kind;
 use crate::producer::SendMessage;
@@ -271,6 +272,15 @@ impl<'a> Transaction<'a> {
                 timers: self.timers,
             };
             return recording.record(commit).map(Ok);
+        }
+        // The ack ends the lease, so a job's output must be stored first.
+        if let Some(store) = Store::existing(self.message)
+            && Box::pin(store.flush()).await.is_err()
+        {
+            return Err(LanewayError::new(
+                "ack_rejected",
+                "the job's output could not be stored",
+            ));
         }
         let request = &Request {
             operations: std::iter::once(ack)

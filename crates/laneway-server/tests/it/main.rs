@@ -51,6 +51,7 @@ mod library_guest;
 mod library_jobs;
 mod library_kinds;
 mod library_logs;
+mod library_long_jobs;
 mod library_named_jobs;
 mod library_options;
 mod library_outcomes;

@@ -52,6 +52,7 @@ pub(super) struct Plan {
     pub(super) is_new: bool,
     pub(super) has_progress: bool,
     pub(super) has_result: bool,
+    pub(super) has_memos: bool,
 }
 
 impl Plan {
@@ -255,7 +256,16 @@ impl Process {
             sleep(TICK).await;
         }
         for percent in [50, 100] {
-            if !plan.takes.is_zero() {
+            if plan.has_memos {
+                let call = async {
+                    with_broker(|broker| broker.jobs[index].on_call(percent));
+                    job.emit(&percent).await?;
+                    sleep(plan.takes / 2).await;
+                    Ok::<_, Failure>(percent)
+                };
+                let value = job.memo(&percent.to_string(), call).await?;
+                job.emit(&(value + 1)).await?;
+            } else if !plan.takes.is_zero() {
                 sleep(plan.takes / 2).await;
             }
             if plan.has_progress {

@@ -33,6 +33,10 @@ pub(super) fn items(body: &Value) -> &[Value] {
     list.map_or(&[], Vec::as_slice)
 }
 
+fn place(number: &Value) -> usize {
+    usize::try_from(number.as_u64().unwrap()).unwrap()
+}
+
 #[derive(Default)]
 pub(super) struct Broker {
     pub(super) jobs: Vec<Job>,
@@ -67,6 +71,10 @@ pub(super) struct Job {
     pub(super) unknown_nacks: u32,
     pub(super) is_unconfirmed: bool,
     pub(super) progress: Value,
+    pub(super) memos: Vec<Value>,
+    output: Vec<Value>,
+    /// The place of the latest delivery's first output.
+    first_place: usize,
     /// What the worker asked for in its last nack.
     pub(super) nack_delay: Option<u64>,
     /// The releases that said that it had started.
@@ -141,7 +149,7 @@ impl Broker {
         let hints = json!({
             "mayPrefetch": false, "needsBackoff": false,
             "acksTakeResults": !self.is_older, "mayPrefetchJobs": may_wait,
-            "takesReasons": !self.is_older, "canWatch": !self.is_older,
+            "takesReasons": !self.is_older, "canWatch": !self.is_older, "keepsOutput": true,
         });
         json!({"messages": messages, "acks": acks, "hints": hints})
     }
@@ -155,6 +163,7 @@ impl Broker {
             };
             match verb {
                 "start" => job.is_unconfirmed = false,
+                "append" => job.append(item),
                 "visibility" => job.renew(item),
                 _ => job.settle(verb, item),
             }
@@ -217,6 +226,7 @@ impl Job {
         self.deliveries += 1;
         self.receipt = format!("{index}.{}", self.deliveries);
         self.is_unconfirmed = self.attempts >= self.known_limit(declared);
+        self.first_place = self.output.len();
         self.on_delivery();
         json!({
             "messageId": index.to_string(), "body": index.to_string(), "attributes": {"job": name},
@@ -226,9 +236,34 @@ impl Job {
             "job": {
                 "id": "", "maxAttempts": self.sent_limit(), "confirmStart": self.is_unconfirmed,
                 "expiries": self.expiries.min(4), "unique": self.plan.is_unique,
+                "outputs": self.output.len(), "memos": self.memos.len(),
                 "unstarted": self.sent_limit().is_none().then_some(self.unknown_nacks),
             },
         })
+    }
+
+    /// A repeat must be unchanged.
+    fn append(&mut self, item: &Value) {
+        let (stored, added) = match item["output"].as_array() {
+            Some(output) => (&mut self.output, output),
+            None => (&mut self.memos, item["memos"].as_array().unwrap()),
+        };
+        let at = place(&item["at"]);
+        assert!(at == stored.len() || stored[at..] == added[..], "{item}");
+        stored.splice(at.., added.iter().cloned());
+    }
+
+    /// What a follower shows.
+    pub(super) fn shown(&self) -> Vec<&Value> {
+        let mut shown = Vec::new();
+        for entry in &self.output[self.first_place..] {
+            shown.extend(entry.get("value"));
+            for span in entry["repeat"].as_array().into_iter().flatten() {
+                let earlier = &self.output[place(&span[0])..place(&span[1])];
+                shown.extend(earlier.iter().map(|entry| &entry["value"]));
+            }
+        }
+        shown
     }
 
     fn renew(&mut self, item: &Value) {

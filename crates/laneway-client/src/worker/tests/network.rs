@@ -22,7 +22,7 @@ pub(super) enum Fault {
     NoQuorum,
     /// Leases run out.
     CutOff,
-    /// A request with a result, progress or sleep is refused as a whole.
+    /// A request with a result, progress, output or sleep is refused as a whole.
     LowDisk,
     /// A request with several receipts is too large.
     SmallProxy,
@@ -68,12 +68,15 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
     if (is_new || verb == "watch") && with_broker(|broker| broker.is_older) {
         return refuse(400, "invalid_request");
     }
+    if verb == "memos" && with_broker(|broker| broker.leased(&body["receipt"]).is_none()) {
+        return refuse(409, "receipt_expired");
+    }
     let response = loop {
         match with_broker(|broker| broker.fault) {
             Some(Fault::Overloaded) => return refuse(429, "overloaded"),
             Some(Fault::NoQuorum) => return refuse(503, "no_leader"),
             Some(Fault::CutOff) => return None,
-            Some(Fault::LowDisk) if verb == "sleep" || items.iter().any(has_value) => {
+            Some(Fault::LowDisk) if matches!(verb, "sleep" | "append") || items.iter().any(has_value) => {
                 return refuse(507, "storage_full");
             }
             Some(Fault::SmallProxy) if items.len() > 1 => return refuse(413, ""),
@@ -82,6 +85,7 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
         let response = with_broker(|broker| match verb {
             "name%3Aq" => broker.describe(),
             "receive" => broker.receive(&body, request.headers()),
+            "memos" => json!({"memos": broker.leased(&body["receipt"]).unwrap().memos, "nextCursor": null}),
             "watch" => json!({"ended": broker.ended(items)}),
             _ => json!({"results": broker.settle_all(verb, items)}),
         });

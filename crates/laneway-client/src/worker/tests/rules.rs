@@ -86,6 +86,12 @@ impl Job {
         self.require(self.history.starts <= allowed, "5: too many starts");
     }
 
+    pub(super) fn on_call(&mut self, key: u8) {
+        let key = key.to_string();
+        let is_stored = self.memos.iter().any(|memo| memo["key"] == key);
+        self.require(!is_stored, "memos: a stored call ran again");
+    }
+
     pub(super) fn on_return(&mut self, action: Action) {
         let verb = match action {
             Action::Return | Action::Block => "ack",
@@ -158,6 +164,9 @@ impl Job {
                 "1: wrong result",
             );
         }
+        if self.history.outcome.is_some() && self.plan.has_memos {
+            self.require(self.shown() == [50, 51, 100, 101], "memos: wrong output");
+        }
         if self.history.outcome.is_some() && self.plan.has_progress && !self.history.met_fault {
             self.require(self.progress == 100, "1: the last progress was dropped");
         }
@@ -179,6 +188,7 @@ impl Job {
             self.on_abandon(true);
         }
         let needs_disk = match self.history.outcome {
+            _ if self.plan.has_memos => true,
             Some("ack") => self.plan.has_result,
             Some("sleep") => true,
             _ => self.plan.has_progress,
