@@ -98,8 +98,8 @@ enum Part {
     Node24,
     /// Programs that run through a new CA, a new master key and a move to the standby. Only when asked for.
     Rotations,
-    /// The worker commands with jobs that block, crash and sleep, through deploys and an outage. Only when
-    /// asked for.
+    /// The worker commands with jobs that block, crash and sleep, through deploys and an outage, and with
+    /// a long job that Chromium follows. Only when asked for.
     Workers,
     /// The manual's Go programs, which exchange jobs with Python through a kill and a freeze. Only when asked
     /// for, and it needs Go.

@@ -1,16 +1,20 @@
 """Follows the manual's pages for frameworks in new projects, with the libraries' built packages."""
 
 import json
+import re
 import shutil
 import signal
 import subprocess
 import sys
+import threading
 from contextlib import ExitStack
 from functools import partial
 
 import pytest
 from conftest import WAIT, free_port, wait_until
-from test_manual import ROOT, Reader
+from test_manual import BLOCK, ROOT, Reader
+
+import laneway
 
 NPM = ["npm", "--prefer-offline", "--no-audit", "--no-fund", "--no-update-notifier", "--loglevel=error"]
 TYPESCRIPT = ["typescript@5.9.3", "@types/node@20.19.0"]
@@ -56,12 +60,59 @@ def page(name):
     return (ROOT / "docs" / name).read_text().replace("8000", str(free_port()))
 
 
+def add_relay(reader, name):
+    blocks = BLOCK.findall(page("long-jobs.md"))
+    [code] = (body for _, _, body in blocks if body.partition("\n")[0].endswith(name))
+    assert len(code.splitlines()) <= 15
+    reader.python(code)
+
+
+def check_relay(reader, port):
+    """The second value waits for a wake, so the first must arrive while the job runs."""
+    with laneway.Client(reader.environment["LANEWAY_URL"]) as client:
+        queue = client.message_queue("relayed")
+
+        @queue.job
+        def greet(job):
+            job.emit(job.signal or "first")
+            if not job.signal:
+                raise laneway.Sleep(3600)
+
+        def follow(*options):
+            url = f"127.0.0.1:{port}/jobs/{handle.id}/events"
+            curl = [
+                "curl",
+                "-sN",
+                "--noproxy",
+                "*",
+                "--max-time",
+                "600",
+                "--retry",
+                "9",
+                "--retry-connrefused",
+            ]
+            with subprocess.Popen([*curl, *options, url], stdout=subprocess.PIPE, text=True) as process:
+                events = (json.loads(line[5:]) for line in process.stdout if line.startswith("data:"))
+                yield from (each for each in events if each["kind"] == "output")
+
+        handle, outputs = greet.send(), []
+        threading.Thread(target=queue.job_worker().run).start()
+        for event in follow():
+            outputs.append(event)
+            if len(outputs) == 1:
+                handle.wake("é")
+        assert [each["value"] for each in outputs] == ["first", "é"]
+        assert list(follow("-H", f"Last-Event-ID: {outputs[0]['id']}")) == outputs[1:]
+
+
 def test_nextjs(reader, npm_install):
     npm_install(*NEXT, *TYPESCRIPT)
     # Otherwise it asks the registry for newer releases.
     config = "export default { agentRules: false, experimental: { agentUpgrade: false } };"
     (reader.folder / "next.config.mjs").write_text(config)
-    reader.follow(page("nextjs.md"))
+    add_relay(reader, "route.ts")
+    reader.follow(text := page("nextjs.md"))
+    check_relay(reader, re.search(r"--port (\d+)", text)[1])
 
     port = free_port()
     reader.sh(f"node_modules/.bin/next dev --hostname 127.0.0.1 --port {port}  # keeps running\n")
@@ -95,6 +146,9 @@ def test_fastapi(reader):
     pip = [*python, "pip", "--python", venv, "--quiet", "--disable-pip-version-check"]
     run([*pip, "install", "--no-compile", *venv.glob("*.whl"), *FASTAPI])
     reader.follow(page("fastapi.md"))
+    add_relay(reader, "relay.py")
+    reader.sh(f"uvicorn relay:app --port {(port := free_port())}  # keeps running\n")
+    check_relay(reader, port)
 
 
 def test_bullmq(reader, npm_install):

@@ -71,7 +71,7 @@ class Reader:
                 getattr(self, language)(body)
 
     def python(self, code):
-        if name := re.match(r"(?:#|//) ([\w/]+\.(py|ts|mjs))", code):
+        if name := re.match(r"(?:#|//) ([\w/\[\]]+\.(py|ts|mjs))", code):
             (self.folder / name[1]).parent.mkdir(parents=True, exist_ok=True)
             with (self.folder / name[1]).open("a") as file:
                 file.write(code)
@@ -109,7 +109,9 @@ def reader(tmp_path, laneway_url):
         print(reader.log.read_text())
 
 
-@pytest.mark.parametrize("page", ["tutorial.md", "jobs.md", "batches.md", "workflows.md", "tenants.md"])
+@pytest.mark.parametrize(
+    "page", ["tutorial.md", "jobs.md", "long-jobs.md", "batches.md", "workflows.md", "tenants.md"]
+)
 def test_the_page_does_what_it_shows(page, reader):
     port = free_port()
     reader.follow((ROOT / "docs" / page).read_text().replace("8000", str(port)))

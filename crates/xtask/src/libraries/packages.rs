@@ -18,6 +18,7 @@ pub(crate) const TYPESCRIPT: &str = "crates/clients/typescript";
 pub(crate) const AGENTS: &str = "chaos-tests/clients/libraries";
 
 const BENCHMARK: &str = "chaos-tests/clients/first_job";
+const LONG_JOBS: &str = "chaos-tests/clients/long_jobs/scenario.py";
 const DJANGO_PYTHONS: [&str; 3] = ["python3.12", "python3.13", "python3.14"];
 /// The oldest supported Celery and the one that most applications pin, each with its kombu. The newest is in
 /// `requirements-dev.txt`.
@@ -96,7 +97,10 @@ pub(super) fn check_workers(binary: &Path) -> Result<()> {
     run(python_module("pytest")
         .args(["--quiet", "-p", "no:cacheprovider", "-rP", "--numprocesses", "2"])
         .arg("tests/slow_workers.py")
-        .env("LANEWAY_BINARY", binary))
+        .env("LANEWAY_BINARY", binary))?;
+    run(without_settings(&python())
+        .arg(repo::root().join(LONG_JOBS))
+        .arg(binary))
 }
 
 pub(super) fn check_any_language(binary: &Path) -> Result<()> {

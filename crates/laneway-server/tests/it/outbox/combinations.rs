@@ -1,5 +1,7 @@
 //! Runs a job with each pair of features, and compares the outcome with the table in `docs/tenants.md`.
 
+use futures_util::TryStreamExt;
+use laneway_client::{Client, Cluster};
 use serde_json::{Value, json};
 
 use super::manual;
@@ -129,6 +131,20 @@ impl Trial<'_> {
         self.send()?;
         let mut message = self.receive()?;
         let job = format!("/v1/jobs/{}", message["job"]["id"].as_str().unwrap());
+        if self.has("output") {
+            self.settle(
+                "append",
+                &message,
+                json!({"at": 0, "output": [{"value": "token"}]}),
+            )?;
+        }
+        if self.has("memo") {
+            self.settle(
+                "append",
+                &message,
+                json!({"at": 0, "memos": [{"key": "k", "value": 7}]}),
+            )?;
+        }
         if self.has("replay") {
             self.settle("dead-letter", &message, json!({}))?;
             self.request("POST /v1/queues/QUEUE-dead/redrives", &json!({}))?;
@@ -140,6 +156,18 @@ impl Trial<'_> {
             message = self.receive()?;
             assert_eq!(message["job"]["signal"], "yes", "{:?}", self.pair);
         }
+        if self.has("memo") {
+            let page = self.request(
+                "POST /v1/queues/QUEUE/memos",
+                &json!({"receipt": message["receipt"]}),
+            )?;
+            assert_eq!(
+                page["memos"],
+                json!([{"key": "k", "value": 7}]),
+                "{:?}",
+                self.pair
+            );
+        }
         self.settle("ack", &message, json!({"result": "done"}))?;
         let record = self.shop.call(200, &format!("GET {job}"));
         assert_eq!(
@@ -148,7 +176,18 @@ impl Trial<'_> {
             "{:?}",
             self.pair
         );
+        if self.has("output") {
+            assert_eq!(self.output(&record), [r#""token""#], "{:?}", self.pair);
+        }
         Ok(())
+    }
+
+    fn output(&self, record: &Value) -> Vec<String> {
+        let cluster = Cluster::new([Client::new(&self.shop.broker_url).unwrap()]).unwrap();
+        let job = cluster.job::<()>(record["id"].as_str().unwrap());
+        let events: Vec<_> = block_on(job.follow(None).try_collect()).unwrap();
+        let values = events.into_iter().filter_map(|event| event.value);
+        values.map(|value| value.get().to_owned()).collect()
     }
 }
 
@@ -180,5 +219,5 @@ fn each_pair_of_features_works_or_its_error_says_what_to_use() {
             }
         }
     }
-    assert_eq!(pairs, 45);
+    assert_eq!(pairs, 66);
 }

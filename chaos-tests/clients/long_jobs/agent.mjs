@@ -1,0 +1,39 @@
+// The job of `scenario.py`. With RELAY_PORT, it is the relay to the browser.
+import { appendFileSync, existsSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { createRequire } from 'node:module';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+const { Client } = createRequire(import.meta.url)('../../../crates/clients/typescript');
+const client = new Client();
+
+/** @type {(event: string, step: number) => void} */
+const note = (event, step) => appendFileSync('calls', `${event} ${step}\n`);
+
+/** @type {(job: any, step: number) => Promise<number>} */
+const call = async (job, step) => {
+  note('called', step);
+  for (let number = 0; number < 400; number++) {
+    await job.emit(`${step}.${number}é `);
+    await sleep(5);
+    while (number === 200 && existsSync(`hold-${step}`) && !job.signal.aborted) await sleep(20);
+  }
+  return step * step;
+};
+
+client.messageQueue('agents').job('answer', async (/** @type {unknown} */ _, /** @type {any} */ job) => {
+  for (let step = 0; step < 10; step++) {
+    const square = await job.memo(`step ${step}`, call, job, step);
+    note('stored', step);
+    for (let number = 0; number < 100; number++) await job.emit(`${square}+${number} `);
+  }
+});
+
+if (process.env.RELAY_PORT) {
+  createServer(async ({ url = '', headers }, response) => {
+    response.writeHead(200, { 'content-type': 'text/event-stream', 'access-control-allow-origin': '*' });
+    for await (const event of client.job(url.slice(1)).follow({ after: headers['last-event-id'] }))
+      response.write(`id: ${event.id}\ndata: ${JSON.stringify(event)}\n\n`);
+    response.end();
+  }).listen(Number(process.env.RELAY_PORT), '127.0.0.1');
+}

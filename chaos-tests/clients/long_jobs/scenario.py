@@ -1,0 +1,215 @@
+"""On three nodes, a job makes ten memoized calls and emits 5,000 values, while Chromium follows it.
+
+It meets a deploy, a killed worker, a killed leader and a killed relay. No stored call may run again, and the
+browser must end with exactly the right text. The worker has a consumer's key, and the relay a producer's.
+
+Usage: scenario.py BINARY [python|typescript]...
+"""
+
+import atexit
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import laneway
+from laneway import api
+
+HERE = Path(__file__).resolve().parent
+WORKER_COMMAND = HERE / "../../../crates/clients/typescript/dist/bin.js"
+# The commands of the worker and the relay.
+PROGRAMS = {
+    "python": ([sys.executable, "-m", "laneway", "work", "agent"], [sys.executable, f"{HERE}/agent.py"]),
+    "typescript": (["node", str(WORKER_COMMAND), f"{HERE}/agent.mjs"], ["node", f"{HERE}/agent.mjs"]),
+}
+WORKER_FLAGS = ["--lease", "10", "--shutdown-timeout", "1"]
+CHROMIUM_FLAGS = [
+    "--headless",
+    "--no-sandbox",
+    "--disable-gpu",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    "--user-data-dir=browser",
+]
+WAIT_SECONDS = 300
+TEXT = "".join(
+    "".join(f"{step}.{number}é " for number in range(400))
+    + "".join(f"{step * step}+{number} " for number in range(100))
+    for step in range(10)
+)
+PAGE = """<!doctype html><p id="answer"></p><script>
+const source = new EventSource('%s');
+let starts = 0;
+source.onmessage = ({ data }) => {
+  const { kind, value, state } = JSON.parse(data);
+  if (kind === 'start') (answer.textContent = ''), starts++;
+  if (kind === 'output') answer.append(value);
+  if (kind === 'end') source.close();
+  if (kind === 'end' || (kind === 'output' && value.includes('.200')))
+    fetch('/', { method: 'POST', body: JSON.stringify({ text: answer.textContent, starts, state }) });
+};
+</script>"""
+
+
+def wait_until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.02)
+
+
+def free_port() -> int:
+    """An accepted connection keeps the system from assigning the port again. A server can still listen."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        atexit.register(server.accept()[0].close)
+        return int(server.getsockname()[1])
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+class Program:
+    def __init__(self, stack: ExitStack, name: str, command: list[str], **variables: str) -> None:
+        self._name, self._command, self._variables = name, command, variables
+        self.start()
+        stack.callback(self.kill)
+
+    def start(self) -> None:
+        environment = {**os.environ, "PYTHONPATH": str(HERE), **self._variables}
+        with open(f"{self._name}.log", "a") as log:
+            self.process = subprocess.Popen(
+                self._command, stdout=log, stderr=log, env=environment, start_new_session=True
+            )
+
+    def kill(self) -> None:
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+
+def serve_page(stack: ExitStack, relay_url: str, reports: list[dict[str, Any]]) -> str:
+    """Returns the page's URL. The page reports its text halfway through each call, and at the job's end."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.wfile.write(f"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n{PAGE % relay_url}".encode())
+
+        def do_POST(self) -> None:
+            reports.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            self.wfile.write(b"HTTP/1.0 204 No Content\r\n\r\n")
+
+    server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+    threading.Thread(target=server.serve_forever).start()
+    stack.callback(server.shutdown)
+    return f"http://127.0.0.1:{server.server_port}/"
+
+
+def start_cluster(stack: ExitStack, binary: str) -> list[Program]:
+    """It has one partition, so that the job's leader is known."""
+    subprocess.run(
+        [binary, "init", "prod", "--nodes", "3", "--partitions", "1"], check=True, capture_output=True
+    )
+    ports = {str(first + number): free_port() for first in (6632, 7632) for number in range(3)}
+    for file in Path("prod").rglob("*.toml"):
+        file.write_text(re.sub(r":([67]63[234])\b", lambda at: f":{ports[at[1]]}", file.read_text()))
+    os.environ["LANEWAY_URL"] = ",".join(f"https://127.0.0.1:{port}" for port in list(ports.values())[:3])
+    os.environ["LANEWAY_CA_FILE"] = str(Path("prod/ca.crt").resolve())
+    os.environ["LANEWAY_TOKEN"] = Path("prod/admin.token").read_text().strip()
+    names = [f"node-{number}" for number in (1, 2, 3)]
+    return [Program(stack, name, [binary, "serve", "--config", f"prod/{name}/node.toml"]) for name in names]
+
+
+def run(stack: ExitStack, binary: str, language: str) -> str:
+    def ctl(command: str) -> str:
+        return subprocess.check_output(
+            [binary, "ctl", *command.split()], text=True, stderr=subprocess.PIPE
+        ).strip()
+
+    def has_queue() -> bool:
+        with suppress(subprocess.CalledProcessError):
+            ctl("queue create agents --for-jobs")
+            return True
+        return False
+
+    nodes = start_cluster(stack, binary)
+    wait_until("the cluster", has_queue)
+    producer, consumer = (ctl(f"keys create {role} --role {role}") for role in ("producer", "consumer"))
+    client = stack.enter_context(laneway.Client())
+    for name in ("calls", "hold-2", "hold-4", "hold-6", "hold-8"):
+        Path(name).touch()
+    handle = client.message_queue("agents").declare("answer")(lambda: None).send()
+
+    (worker_command, relay_command), port = PROGRAMS[language], free_port()
+    worker = Program(stack, "worker", worker_command + WORKER_FLAGS, LANEWAY_TOKEN=consumer)
+    relay = Program(stack, "relay", relay_command, LANEWAY_TOKEN=producer, RELAY_PORT=str(port))
+    wait_until("the relay", lambda: is_listening(port))
+    reports: list[dict[str, Any]] = []
+    page = serve_page(stack, f"http://127.0.0.1:{port}/{handle.id}", reports)
+    Program(stack, "chromium", [os.environ.get("CHROMIUM", "chromium"), *CHROMIUM_FLAGS, page])
+
+    def reach(step: int) -> None:
+        wait_until(f"step {step}", lambda: any(each["text"].endswith(f"{step}.200é ") for each in reports))
+
+    reach(2)
+    worker.process.terminate()
+    assert worker.process.wait(WAIT_SECONDS) == 0
+    Path("hold-2").unlink()
+    worker.start()
+
+    reach(4)
+    worker.kill()
+    Path("hold-4").unlink()
+    worker.start()
+
+    reach(6)
+    [leader] = client.call(api.get_v1_routing())["leaders"]
+    assert leader
+    # The job emits while its leader dies.
+    Path("hold-6").unlink()
+    nodes[leader - 1].kill()
+
+    reach(8)
+    relay.kill()
+    Path("hold-8").unlink()
+    relay.start()
+
+    wait_until("the job's end", lambda: any(each.get("state") for each in reports))
+    [last] = (each for each in reports if each.get("state"))
+    assert (last["state"], last["text"]) == ("succeeded", TEXT), last
+    assert all(TEXT.startswith(each["text"]) for each in reports)
+    notes = Path("calls").read_text().splitlines()
+    for step in range(10):
+        assert f"called {step}" not in notes[notes.index(f"stored {step}") :], f"step {step} ran again"
+    calls = [notes.count(f"called {step}") for step in range(10)]
+    assert calls[2] > 1 and calls[4] > 1, calls
+    return f"{last['starts']} runs, calls of each step {calls}, {len(TEXT.split())} values in the browser"
+
+
+def main(binary: str, *languages: str) -> None:
+    binary = str(Path(binary).resolve())
+    for language in languages or PROGRAMS:
+        os.chdir(folder := tempfile.mkdtemp(prefix="laneway-long-jobs-"))
+        print(f"{language}: if it fails, the logs stay in {folder}", flush=True)
+        with ExitStack() as stack:
+            print(f"{language}: {run(stack, binary, language)}", flush=True)
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
