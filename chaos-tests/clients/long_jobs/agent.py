@@ -51,5 +51,5 @@ async def relay(request: web.Request) -> web.StreamResponse:
 
 if __name__ == "__main__":
     application = web.Application()
-    application.router.add_get("/{id}", relay)
+    application.router.add_get("/jobs/{id}/events", relay)
     web.run_app(application, host="127.0.0.1", port=int(os.environ["RELAY_PORT"]))

@@ -51,17 +51,17 @@ TEXT = "".join(
     + "".join(f"{step * step}+{number} " for number in range(100))
     for step in range(10)
 )
-PAGE = """<!doctype html><p id="answer"></p><script>
-const source = new EventSource('%s');
+[MANUAL_SCRIPT] = re.findall(r"```js\n(.*?)```", (HERE / "../../../docs/long-jobs.md").read_text(), re.DOTALL)
+PAGE = """<!doctype html><base href="%s"><p id="answer"></p><script>
+const id = '%s';
+%s
 let starts = 0;
-source.onmessage = ({ data }) => {
+source.addEventListener('message', ({ data }) => {
   const { kind, value, state } = JSON.parse(data);
-  if (kind === 'start') (answer.textContent = ''), starts++;
-  if (kind === 'output') answer.append(value);
-  if (kind === 'end') source.close();
+  if (kind === 'start') starts++;
   if (kind === 'end' || (kind === 'output' && value.includes('.200')))
-    fetch('/', { method: 'POST', body: JSON.stringify({ text: answer.textContent, starts, state }) });
-};
+    fetch(location, { method: 'POST', body: JSON.stringify({ text: answer.textContent, starts, state }) });
+});
 </script>"""
 
 
@@ -103,12 +103,12 @@ class Program:
         self.process.wait()
 
 
-def serve_page(stack: ExitStack, relay_url: str, reports: list[dict[str, Any]]) -> str:
+def serve_page(stack: ExitStack, page: str, reports: list[dict[str, Any]]) -> str:
     """Returns the page's URL. The page reports its text halfway through each call, and at the job's end."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self.wfile.write(f"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n{PAGE % relay_url}".encode())
+            self.wfile.write(f"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n{page}".encode())
 
         def do_POST(self) -> None:
             reports.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
@@ -160,7 +160,7 @@ def run(stack: ExitStack, binary: str, language: str) -> str:
     relay = Program(stack, "relay", relay_command, LANEWAY_TOKEN=producer, RELAY_PORT=str(port))
     wait_until("the relay", lambda: is_listening(port))
     reports: list[dict[str, Any]] = []
-    page = serve_page(stack, f"http://127.0.0.1:{port}/{handle.id}", reports)
+    page = serve_page(stack, PAGE % (f"http://127.0.0.1:{port}", handle.id, MANUAL_SCRIPT), reports)
     Program(stack, "chromium", [os.environ.get("CHROMIUM", "chromium"), *CHROMIUM_FLAGS, page])
 
     def reach(step: int) -> None:
