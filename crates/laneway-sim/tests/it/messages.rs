@@ -218,6 +218,7 @@ fn sleeping_jobs_match_the_model() {
         "append Err(OutputMissing)",
         "append Err(Receipt(Expired))",
         "append Err(Receipt(Superseded))",
+        "job on disk, deleted with its lists",
         "sleep Ok(())",
         "sleep Err(Unsupported)",
         "sleep Err(Retry)",

@@ -11,7 +11,9 @@ use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{BundleId, Offset, PartitionId};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::{JobFilter, JobId, JobLists, Located, PackFrame, PackId, PastAttempts, Signal};
+use laneway_core::internal::jobs::{
+    JobFilter, JobId, JobLists, Located, PackFrame, PackId, PastAttempts, Signal,
+};
 use laneway_core::internal::state::{
     LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };

@@ -21,6 +21,12 @@ impl Generator {
             .record_packs_due(machine.stamps().wall, PackPolicy::SMALLEST);
         // Like a client's request, this may come between a plan and its command.
         if let Some(entries) = self.any_packed_job().filter(|_| self.rng.random_ratio(1, 4)) {
+            let lists = self
+                .pair
+                .machine
+                .messages()
+                .job_lists(JobId(entries.entries[0].1));
+            cases.extend(lists.map(|_| ", deleted with its lists"));
             self.pair.apply(&MessageCommand::DeletePacked(entries))?;
             cases.push(", deleted");
         }

@@ -170,7 +170,18 @@ impl Engine<'_> {
         let Some(mut pack) = self.tables.record_packs.get(id).cloned() else {
             return MessageReply::Purged(0);
         };
-        let count = entries.iter().filter(|(index, _)| pack.delete(*index)).count();
+        let mut count = 0;
+        for (_, job) in entries.iter().filter(|(index, _)| pack.delete(*index)) {
+            count += 1;
+            // The entry may have expired since the leader read it, and a later job may have its id.
+            if self
+                .tables
+                .job_lists(JobId(*job))
+                .is_some_and(|it| it.expires.is_some())
+            {
+                self.remove_lists(JobId(*job));
+            }
+        }
         if pack.remaining() == 0 {
             self.remove_record_pack(*id);
         } else {
@@ -182,6 +193,6 @@ impl Engine<'_> {
             index.jobs.set_record_pack(*id, &pack, true);
             record_packs.insert(*id, pack);
         }
-        MessageReply::Purged(count as u64)
+        MessageReply::Purged(count)
     }
 }

@@ -1,5 +1,7 @@
 //! The output, the memos and the events of jobs.
 
+mod packs;
+
 use std::time::Duration;
 
 use laneway_node::FeatureLevel;
@@ -470,6 +472,63 @@ async fn consumer_stores_and_producer_follows() {
             client.answer(method).await.expect(status);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_closes_without_an_end_when_its_key_is_revoked_or_its_node_stops() {
+    let (broker, node) = Broker::start_with_api_keys().await;
+    let owner = &key(&node, "a", "admin", None).await;
+    let reader = &key(&node, "a", "producer", Some("q")).await;
+    call_with(&broker, owner, "POST", json!({"name": "q"})).await;
+    let sent = call_with(&broker, owner, "POST /q/jobs", json!({"name": "n"})).await;
+    let job = &json!({"job": sent.json()});
+    let (mut revoked, mut other) = (open(&broker, job, reader).await, open(&broker, job, owner).await);
+    revoked.wait_for(":\n\n").await;
+    other.wait_for(":\n\n").await;
+
+    let mut admin = broker.client().await;
+    admin.send_with("GET", "/v1/keys", owner, "").await;
+    let keys = admin.answer("GET").await.expect(200).json();
+    let mut keys = keys["keys"].as_array().unwrap().iter();
+    let id = &keys.find(|key| key["roles"][0] == "producer").unwrap()["id"];
+    admin.send_with("DELETE", &path("keys", id), owner, "").await;
+    admin.answer("DELETE").await.expect(204);
+    assert_eq!(words(&parse(&revoked.answer("GET").await.body)), "");
+
+    let stopping = Instant::now();
+    let ((), rest) = tokio::join!(broker.stop(), other.answer("GET"));
+    assert_eq!(words(&parse(&rest.expect(200).body)), "");
+    assert!(stopping.elapsed() < Duration::from_secs(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_gets_nothing_of_a_later_job_with_the_same_id_in_another_queue() {
+    let broker = &Broker::start().await;
+    let job = json!([{"body": "{}", "keep": "1h", "jobId": "00000000-0000-4000-8000-000000000007"}]);
+    create(broker, json!({"name": "q"})).await;
+    create(broker, json!({"name": "other"})).await;
+    send(broker, "q", job.clone()).await;
+    let first = &next(broker, "q").await;
+    // It does not read, so it is still in this output when the job is replaced.
+    let mut slow = open(broker, first, "").await;
+    let value = "x".repeat(1_000);
+    for at in 0..2 {
+        emit(broker, first, at * 1_000, &[&*value; 1_000]).await;
+    }
+    ack(broker, "q", first, Value::Null).await;
+    broker
+        .request("DELETE", &job_path(first, ""), "")
+        .await
+        .expect(204);
+
+    send(broker, "other", job).await;
+    let second = &next(broker, "other").await;
+    let item = json!({"receipt": second["receipt"], "at": 0, "output": [{"value": "secret"}]});
+    settle(broker, "other/append", json!([item])).await;
+    ack(broker, "other", second, "secret".into()).await;
+    assert_eq!(words(&events(broker, first).await), "start1 secret succeeded");
+    let told = slow.answer("GET").await.body;
+    assert!(told.contains(&value) && !told.contains("secret") && !told.contains("succeeded"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,6 +18,7 @@ use super::cursor::EventId;
 use super::read::{Page, ReadList, Whose};
 use super::{Entry, Run, Span};
 use crate::api::RequestError;
+use crate::messages::jobs::errors::job_not_found;
 use crate::messages::jobs::records::{JobStatus, Response};
 use crate::messages::{Messages, WallTime};
 
@@ -146,7 +147,12 @@ impl Follower<'_> {
         if self.version != Some(page.version) {
             self.version = Some(page.version);
             let (project, stop) = (&self.status.job.record.project, Box::pin(std::future::pending()));
-            self.status = self.messages.job(project, self.id, 0, stop).await?;
+            let status = self.messages.job(project, self.id, 0, stop).await?;
+            // A later job has the id, and the reader may lack the permission for its queue.
+            if status.job.record.queue != self.status.job.record.queue {
+                return Err(job_not_found());
+            }
+            self.status = status;
         } else if self.status.job.record.end.is_some() {
             self.told.has_ended = true;
             self.tell(JobEvent::End(Box::new(self.status.clone())));
@@ -182,7 +188,7 @@ impl Follower<'_> {
 
     async fn read(&self, [from, to]: Span) -> Result<Page<Entry>, RequestError> {
         let read = ReadList {
-            whose: Whose::Job(self.id),
+            whose: Whose::Job(self.status.job.record.queue, self.id),
             kind: ListKind::Output,
             base: self.told.base,
             places: from..to,

@@ -48,7 +48,7 @@ impl Messages {
     }
 
     pub fn memos_of_job<'a>(&'a self, job: &JobView, cursor: Option<&'a str>) -> Response<'a, Page<Memo>> {
-        Box::pin(self.read_memos(Whose::Job(job.id), cursor))
+        Box::pin(self.read_memos(Whose::Job(job.record.queue, job.id), cursor))
     }
 
     /// Fails unless the job has ended.

@@ -29,15 +29,15 @@ const ENTRY_BYTES: u64 = 256;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Whose {
-    /// The gateway has checked that the caller may read it.
-    Job(JobId),
+    /// The gateway has checked that the caller may read this queue. A later job with the id may be in another.
+    Job(QueueId, JobId),
     Delivery(QueueId, Receipt),
 }
 
 impl Whose {
     fn slot(self) -> Slot {
         match self {
-            Self::Job(id) => id.slot(),
+            Self::Job(_, id) => id.slot(),
             Self::Delivery(_, receipt) => receipt.position.lane.slot(),
         }
     }
@@ -123,15 +123,15 @@ impl AtLeader for ReadList {
 }
 
 fn find(tables: &MessageTables, whose: Whose, now: Stamps) -> Result<(Option<JobLists>, u64), ReceiptError> {
-    let id = match whose {
-        Whose::Job(id) => id,
+    let (queue, id) = match whose {
+        Whose::Job(queue, id) => (queue, id),
         Whose::Delivery(queue, receipt) => {
             tables.check_receipt(queue, receipt, now.lease)?;
             let id = tables.job_id_at(queue, receipt.position);
             return Ok((id.and_then(|id| tables.job_lists(id)).cloned(), 0));
         }
     };
-    let lists = tables.job_lists(id);
+    let lists = tables.job_lists(id).filter(|lists| lists.queue == queue);
     let told = tables.job_view(id, now.wall).map(|job| {
         let run = job.record.details.as_ref().and_then(|it| it.attempts.last());
         (job.state, run.map(Run::of), job.record.values())
