@@ -53,6 +53,9 @@ export interface components {
       queues?: string[] | null;
       roles: string[];
     };
+    AppendRequest: {
+      receipts: components['schemas']['JobAppend'][];
+    };
     ArchiveState: 'off' | 'starting' | 'ok' | 'failing' | 'foreign' | 'unsupported' | 'superseded';
     ArchiveStatus: {
       baseRequested?: boolean;
@@ -763,6 +766,12 @@ export interface components {
     JobAckRequest: {
       receipts: (string | components['schemas']['JobAck'])[];
     };
+    JobAppend: {
+      at: number;
+      memos?: components['schemas']['NewMemo'][];
+      output?: components['schemas']['OutputEntry'][];
+      receipt: string;
+    };
     JobAttempt: {
       attempt: number;
       endedAt?: string | null;
@@ -777,6 +786,21 @@ export interface components {
       scheduled: number;
       throttledBy: components['schemas']['WaitingFor'][];
     };
+    JobEvent: {
+      at?: string | null;
+      attempt?: number | null;
+      error?: string | null;
+      id: string;
+      kind: components['schemas']['JobEventKind'];
+      reason?: components['schemas']['JobFailure'] | null;
+      repeated?: boolean;
+      result?: unknown;
+      state?: components['schemas']['JobState'] | null;
+      text?: string | null;
+      value?: unknown;
+    };
+    /** @enum {string} */
+    JobEventKind: 'start' | 'output' | 'progress' | 'log' | 'end';
     /** @enum {string} */
     JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
     JobLog: {
@@ -788,6 +812,16 @@ export interface components {
       at: string;
       attempt: number;
       text: string;
+    };
+    JobMemo: {
+      attempt: number;
+      bytes: number;
+      key: string;
+      storedAt: string;
+    };
+    JobMemoPage: {
+      memos: components['schemas']['JobMemo'][];
+      nextCursor?: string | null;
     };
     JobNameStats: {
       cancelled: number;
@@ -1122,8 +1156,21 @@ export interface components {
       newestAt?: string | null;
       nextCursor?: string | null;
     };
+    Memo: {
+      key: string;
+      output?: number[][];
+      value?: unknown;
+    };
+    MemoPage: {
+      memos: components['schemas']['Memo'][];
+      nextCursor?: string | null;
+    };
     MemoryMetrics: {
       rss: number;
+    };
+    MemosRequest: {
+      cursor?: string | null;
+      receipt: string;
     };
     Message: {
       consumerGroup: string;
@@ -1297,6 +1344,11 @@ export interface components {
       queues?: string[] | null;
       roles?: string[];
     };
+    NewMemo: {
+      key: string;
+      output?: number[][];
+      value?: unknown;
+    };
     NodeFeatures: {
       error?: string | null;
       levelMax?: number | null;
@@ -1322,6 +1374,10 @@ export interface components {
     OnExpired: 'drop' | 'skip' | 'renew';
     /** @enum {string} */
     OnFailure: 'continue' | 'park';
+    OutputEntry: {
+      repeat?: number[][];
+      value?: unknown;
+    };
     Overview: {
       lag: components['schemas']['Lag'];
       messages: components['schemas']['MessageCounts'];
@@ -1881,6 +1937,8 @@ export interface components {
       id: string;
       keepsRetrying?: boolean;
       maxAttempts?: number | null;
+      memos?: number | null;
+      outputs?: number | null;
       progress?: unknown;
       signal?: unknown;
       sleeps?: number | null;
@@ -2920,6 +2978,7 @@ export interface components {
       acksTakeResults?: boolean;
       canWatch?: boolean;
       keepsLogs?: boolean;
+      keepsOutput?: boolean;
       mayPrefetch: boolean;
       mayPrefetchJobs?: boolean;
       needsBackoff: boolean;
@@ -4032,6 +4091,7 @@ export interface components {
           error?: string;
           since?: string;
           until?: string;
+          forgetMemos?: boolean;
           dryRun?: boolean;
           cursor?: string;
         };
@@ -4114,6 +4174,23 @@ export interface components {
           id: string;
         };
         response: components['schemas']['Job'];
+      };
+      /** Delete the memos of a job that has ended, so that a replay makes their calls again */
+      'DELETE /v1/jobs/{id}/memos': {
+        path: {
+          id: string;
+        };
+        response: undefined;
+      };
+      /** List a job's memos, without their values */
+      'GET /v1/jobs/{id}/memos': {
+        path: {
+          id: string;
+        };
+        query: {
+          cursor?: string;
+        };
+        response: components['schemas']['JobMemoPage'];
       };
       /** Give a job a value, and end its sleep */
       'POST /v1/jobs/{id}/wake': {
@@ -4404,6 +4481,14 @@ export interface components {
         body: components['schemas']['JobAckRequest'];
         response: components['schemas']['SettleResponse'];
       };
+      /** Store output and memos of running jobs */
+      'POST /v1/queues/{id}/append': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['AppendRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
       /** Move received messages to the dead-letter queue */
       'POST /v1/queues/{id}/dead-letter': {
         path: {
@@ -4473,6 +4558,14 @@ export interface components {
         };
         body: components['schemas']['SendJobRequest'];
         response: components['schemas']['SendJobResponse'];
+      };
+      /** Read the memos of a running job */
+      'POST /v1/queues/{id}/memos': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['MemosRequest'];
+        response: components['schemas']['MemoPage'];
       };
       /** List messages without receiving them */
       'GET /v1/queues/{id}/messages': {
@@ -4924,6 +5017,7 @@ export type AddJobsResponse = components['schemas']['AddJobsResponse'];
 export type AddedJob = components['schemas']['AddedJob'];
 export type Analytics = components['schemas']['Analytics'];
 export type ApiKey = components['schemas']['ApiKey'];
+export type AppendRequest = components['schemas']['AppendRequest'];
 export type ArchiveState = components['schemas']['ArchiveState'];
 export type ArchiveStatus = components['schemas']['ArchiveStatus'];
 export type AttemptOutcome = components['schemas']['AttemptOutcome'];
@@ -5028,11 +5122,16 @@ export type IssuedKey = components['schemas']['IssuedKey'];
 export type Job = components['schemas']['Job'];
 export type JobAck = components['schemas']['JobAck'];
 export type JobAckRequest = components['schemas']['JobAckRequest'];
+export type JobAppend = components['schemas']['JobAppend'];
 export type JobAttempt = components['schemas']['JobAttempt'];
 export type JobCounts = components['schemas']['JobCounts'];
+export type JobEvent = components['schemas']['JobEvent'];
+export type JobEventKind = components['schemas']['JobEventKind'];
 export type JobFailure = components['schemas']['JobFailure'];
 export type JobLog = components['schemas']['JobLog'];
 export type JobLogLine = components['schemas']['JobLogLine'];
+export type JobMemo = components['schemas']['JobMemo'];
+export type JobMemoPage = components['schemas']['JobMemoPage'];
 export type JobNameStats = components['schemas']['JobNameStats'];
 export type JobNames = components['schemas']['JobNames'];
 export type JobPage = components['schemas']['JobPage'];
@@ -5083,7 +5182,10 @@ export type LockResultList = components['schemas']['LockResultList'];
 export type MaintenanceRequest = components['schemas']['MaintenanceRequest'];
 export type MaintenanceResponse = components['schemas']['MaintenanceResponse'];
 export type MatchedJobs = components['schemas']['MatchedJobs'];
+export type Memo = components['schemas']['Memo'];
+export type MemoPage = components['schemas']['MemoPage'];
 export type MemoryMetrics = components['schemas']['MemoryMetrics'];
+export type MemosRequest = components['schemas']['MemosRequest'];
 export type Message = components['schemas']['Message'];
 export type MessageCounts = components['schemas']['MessageCounts'];
 export type MessageDetail = components['schemas']['MessageDetail'];
@@ -5101,6 +5203,7 @@ export type NackRequest = components['schemas']['NackRequest'];
 export type NamespaceList = components['schemas']['NamespaceList'];
 export type NamespaceRow = components['schemas']['NamespaceRow'];
 export type NewKey = components['schemas']['NewKey'];
+export type NewMemo = components['schemas']['NewMemo'];
 export type NodeFeatures = components['schemas']['NodeFeatures'];
 export type NodeUsage = components['schemas']['NodeUsage'];
 export type NodeUsages = components['schemas']['NodeUsages'];
@@ -5108,6 +5211,7 @@ export type OnDuplicate = components['schemas']['OnDuplicate'];
 export type OnExhausted = components['schemas']['OnExhausted'];
 export type OnExpired = components['schemas']['OnExpired'];
 export type OnFailure = components['schemas']['OnFailure'];
+export type OutputEntry = components['schemas']['OutputEntry'];
 export type Overview = components['schemas']['Overview'];
 export type Pagination = components['schemas']['Pagination'];
 export type ParkedGroups = components['schemas']['ParkedGroups'];

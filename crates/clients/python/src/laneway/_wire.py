@@ -525,6 +525,9 @@ class JobAttempt(TypedDict):
     worker: NotRequired[str | None]
 
 
+JobEventKind: TypeAlias = Literal["start", "output", "progress", "log", "end"]
+
+
 JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted"]
 
 
@@ -532,6 +535,18 @@ class JobLogLine(TypedDict):
     at: str
     attempt: int
     text: str
+
+
+class JobMemo(TypedDict):
+    attempt: int
+    bytes: int
+    key: str
+    storedAt: str
+
+
+class JobMemoPage(TypedDict):
+    memos: list[JobMemo]
+    nextCursor: NotRequired[str | None]
 
 
 JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
@@ -804,8 +819,27 @@ class MatchedJobs(TypedDict):
     nextCursor: NotRequired[str | None]
 
 
+OutputItem: TypeAlias = int
+
+
+class Memo(TypedDict):
+    key: str
+    output: NotRequired[list[list[OutputItem]]]
+    value: NotRequired[Any]
+
+
+class MemoPage(TypedDict):
+    memos: list[Memo]
+    nextCursor: NotRequired[str | None]
+
+
 class MemoryMetrics(TypedDict):
     rss: int
+
+
+class MemosRequest(TypedDict):
+    cursor: NotRequired[str | None]
+    receipt: str
 
 
 class Message(TypedDict):
@@ -888,6 +922,12 @@ class NewKey(TypedDict):
     roles: NotRequired[list[str]]
 
 
+class NewMemo(TypedDict):
+    key: str
+    output: NotRequired[list[list[OutputItem]]]
+    value: NotRequired[Any]
+
+
 class NodeFeatures(TypedDict):
     error: NotRequired[str | None]
     levelMax: NotRequired[int | None]
@@ -918,6 +958,14 @@ OnExpired: TypeAlias = Literal["drop", "skip", "renew"]
 
 
 OnFailure: TypeAlias = Literal["continue", "park"]
+
+
+RepeatItem: TypeAlias = int
+
+
+class OutputEntry(TypedDict):
+    repeat: NotRequired[list[list[RepeatItem]]]
+    value: NotRequired[Any]
 
 
 class Pagination(TypedDict):
@@ -1262,6 +1310,8 @@ class ReceivedJob(TypedDict):
     id: str
     keepsRetrying: NotRequired[bool]
     maxAttempts: NotRequired[int | None]
+    memos: NotRequired[int | None]
+    outputs: NotRequired[int | None]
     progress: NotRequired[Any]
     signal: NotRequired[Any]
     sleeps: NotRequired[int | None]
@@ -2094,6 +2144,7 @@ class WorkerHints(TypedDict):
     acksTakeResults: NotRequired[bool]
     canWatch: NotRequired[bool]
     keepsLogs: NotRequired[bool]
+    keepsOutput: NotRequired[bool]
     mayPrefetch: bool
     mayPrefetchJobs: NotRequired[bool]
     needsBackoff: bool
@@ -2424,11 +2475,32 @@ class JobAckRequest(TypedDict):
     receipts: list[str | JobAck]
 
 
+class JobAppend(TypedDict):
+    at: int
+    memos: NotRequired[list[NewMemo]]
+    output: NotRequired[list[OutputEntry]]
+    receipt: str
+
+
 class JobCounts(TypedDict):
     expired: int
     priorities: list[PriorityCounts]
     scheduled: int
     throttledBy: list[WaitingFor]
+
+
+class JobEvent(TypedDict):
+    at: NotRequired[str | None]
+    attempt: NotRequired[int | None]
+    error: NotRequired[str | None]
+    id: str
+    kind: JobEventKind
+    reason: NotRequired[JobFailure | None]
+    repeated: NotRequired[bool]
+    result: NotRequired[Any]
+    state: NotRequired[JobState | None]
+    text: NotRequired[str | None]
+    value: NotRequired[Any]
 
 
 class JobLog(TypedDict):
@@ -3192,6 +3264,10 @@ class WorkflowRequest(TypedDict):
     onFailure: NotRequired[OnFailure | None]
     steps: list[StepRequest]
     timeout: NotRequired[int | None]
+
+
+class AppendRequest(TypedDict):
+    receipts: list[JobAppend]
 
 
 class ClusterOverview(TypedDict):

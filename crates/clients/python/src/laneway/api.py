@@ -1099,6 +1099,7 @@ def post_v1_job_actions_replay(
     error: str | None = None,
     since: str | None = None,
     until: str | None = None,
+    forget_memos: bool | None = None,
     dry_run: bool | None = None,
     cursor: str | None = None,
 ) -> Request[MatchedJobs]:
@@ -1115,6 +1116,7 @@ def post_v1_job_actions_replay(
             "error": error,
             "since": since,
             "until": until,
+            "forgetMemos": forget_memos,
             "dryRun": dry_run,
             "cursor": cursor,
         },
@@ -1241,6 +1243,16 @@ def get_v1_jobs_id(id: str, *, wait_time: int | None = None) -> Request[Job]:
 def post_v1_jobs_id_cancel(id: str) -> Request[Job]:
     """Cancel a job, also while it runs"""
     return Request("POST", "/v1/jobs/{id}/cancel", [id], {})
+
+
+def delete_v1_jobs_id_memos(id: str) -> Request[None]:
+    """Delete the memos of a job that has ended, so that a replay makes their calls again"""
+    return Request("DELETE", "/v1/jobs/{id}/memos", [id], {})
+
+
+def get_v1_jobs_id_memos(id: str, *, cursor: str | None = None) -> Request[JobMemoPage]:
+    """List a job's memos, without their values"""
+    return Request("GET", "/v1/jobs/{id}/memos", [id], {"cursor": cursor})
 
 
 def post_v1_jobs_id_wake(id: str, *, body: WakeRequest) -> Request[None]:
@@ -1662,6 +1674,11 @@ def post_v1_queues_id_ack(id: str, *, body: JobAckRequest) -> Request[SettleResp
     return Request("POST", "/v1/queues/{id}/ack", [id], {}, body)
 
 
+def post_v1_queues_id_append(id: str, *, body: AppendRequest) -> Request[SettleResponse]:
+    """Store output and memos of running jobs"""
+    return Request("POST", "/v1/queues/{id}/append", [id], {}, body)
+
+
 def post_v1_queues_id_dead_letter(id: str, *, body: DeadLetterRequest) -> Request[SettleResponse]:
     """Move received messages to the dead-letter queue"""
     return Request("POST", "/v1/queues/{id}/dead-letter", [id], {}, body)
@@ -1704,6 +1721,11 @@ def get_v1_queues_id_job_names(id: str, *, window: str | None = None) -> Request
 def post_v1_queues_id_jobs(id: str, *, body: SendJobRequest) -> Request[SendJobResponse]:
     """Send a named job, and optionally wait for its end; creates a missing queue if the key may; 200 for a duplicate"""
     return Request("POST", "/v1/queues/{id}/jobs", [id], {}, body)
+
+
+def post_v1_queues_id_memos(id: str, *, body: MemosRequest) -> Request[MemoPage]:
+    """Read the memos of a running job"""
+    return Request("POST", "/v1/queues/{id}/memos", [id], {}, body)
 
 
 def get_v1_queues_id_messages(
