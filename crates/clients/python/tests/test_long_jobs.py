@@ -13,6 +13,7 @@ from conftest import WAIT, wait_until
 from test_work_command import Shop
 
 import laneway
+from laneway import api
 from laneway.testing import inline, record, redirect
 
 pytestmark = pytest.mark.usefixtures("short_polls")
@@ -168,6 +169,25 @@ def test_a_key_is_used_once_unless_its_call_failed(run):
 def test_a_value_that_cannot_be_stored_ends_the_job_at_once(run, act, error):
     events = run(act, name="work")
     assert [each.kind for each in events] == ["start", "end"] and error in events[-1].error
+
+
+def test_a_replay_reads_every_page_of_memos_unless_they_were_deleted(client, name):
+    queue, calls = client.message_queue(name), []
+
+    @queue.job
+    def work(job):
+        values = [job.memo(key, lambda key: calls.append(key) or key * 1_000_000, key) for key in "abcdef"]
+        raise laneway.DeadLetter("".join(each[-1] for each in values))
+
+    def replay():
+        client.call(api.post_v1_job_actions_replay(queue=name))
+        return list(handle.follow())
+
+    with working(queue):
+        list((handle := work.send()).follow())
+        assert (replay()[-1].error, "".join(calls)) == ("abcdef", "abcdef")
+        client.call(api.delete_v1_jobs_id_memos(handle.id))
+        assert (replay()[-1].error, "".join(calls)) == ("abcdef", "abcdef" * 2)
 
 
 def appends(proxy):
