@@ -1,9 +1,11 @@
 //! A worker that chooses each message's handler by the job's name.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, TryFutureExt, ready};
 use laneway_wire::failover::{
     CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX, JOB_NAMES_BYTES_MAX, JOB_NAMES_HEADER,
@@ -89,12 +91,13 @@ impl JobWorker {
             Box::pin(async move {
                 let _closer = Closer(job.message());
                 let run = async {
-                    let result = handling.await.and_then(|value| job.finish(&value));
-                    // The outcome ends the lease, so the output must be stored first.
+                    let finished = async { job.finish(&handling.await?) };
+                    let result = AssertUnwindSafe(finished).catch_unwind().await;
+                    // The outcome ends the lease, so the output must be stored first, also after a panic.
                     if let Some(store) = Store::existing(job.message()) {
-                        Box::pin(store.flush()).await?;
+                        Box::pin(store.finish()).await?;
                     }
-                    result
+                    result.unwrap_or_else(|panic| resume_unwind(panic))
                 };
                 tokio::select! {
                     biased;

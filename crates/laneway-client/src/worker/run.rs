@@ -21,6 +21,7 @@ use super::message::{Content, Lease};
 use super::prefetch::{JOB_WAIT_MAX, RECALL, Recall, Usage};
 use super::protocol::{Ack, Run};
 use super::retries::Retries;
+use super::store::Store;
 use super::suspects::{Admission, Guard, Isolation};
 use super::watch::Watcher;
 use super::{Failure, Message, SECONDS_MAX, Worker};
@@ -230,7 +231,7 @@ impl Shared {
                 None => Duration::ZERO,
             };
         }
-        if lease.in_transaction.load(SeqCst) {
+        if lease.in_transaction.load(SeqCst) || Store::is_finishing(lease) {
             return handling.await;
         }
         Err(Failure::Error(format!("the handler timed out after {limit:?}")))

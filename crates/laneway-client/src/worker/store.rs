@@ -13,6 +13,7 @@ use tokio::sync::{Notify, OnceCell, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
+use super::message::Lease;
 use super::protocol::Verdict;
 use super::{Failure, Message, Worker};
 use crate::failover::Backoff;
@@ -73,6 +74,7 @@ pub(super) struct State {
     stored_memos: u32,
     writer: Option<AbortHandle>,
     failure: Option<Failure>,
+    has_returned: bool,
 }
 
 impl State {
@@ -203,6 +205,21 @@ impl Store {
             }
             changed.await;
         }
+    }
+
+    /// The same, once the handler has returned.
+    pub(super) async fn finish(&self) -> Result<(), Failure> {
+        self.state().has_returned = true;
+        self.flush().await
+    }
+
+    /// Whether the lease's running job only waits for the broker, which is no reason to time it out.
+    pub(super) fn is_finishing(lease: &Lease) -> bool {
+        let store = lease.reports.values().store.clone();
+        store.is_some_and(|store| {
+            let state = store.state();
+            state.has_returned && state.failure.is_none()
+        })
     }
 
     fn end(&self, failure: Failure) -> Failure {

@@ -18,6 +18,8 @@ use rand::{Rng, SeedableRng};
 use application::{Action, Event, Limit, Plan, Scenario};
 use network::Fault;
 
+const HANDLER_TIMEOUT: Duration = seconds(50);
+
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
@@ -47,7 +49,7 @@ fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 
 fn draw(random: &mut StdRng) -> Scenario {
     let mut scenario = Scenario::new((0..24).map(|_| draw_job(random)));
-    scenario.configure = |worker| worker.timeout(seconds(50));
+    scenario.configure = |worker| worker.timeout(HANDLER_TIMEOUT);
     if random.random_ratio(1, 10) {
         // Rule 7 covers handlers that block the runtime only at the default concurrency.
         scenario.concurrency = 1;

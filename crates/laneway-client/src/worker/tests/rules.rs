@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::application::{Action, Limit};
 use super::broker::{Job, QUEUE_ATTEMPTS, State};
 use super::network::Fault;
-use super::seconds;
+use super::{HANDLER_TIMEOUT, seconds};
 
 /// Covers a request that times out, and then a retry or the next renewal.
 const DELAY_MAX: Duration = seconds(22);
@@ -163,6 +163,14 @@ impl Job {
                 item["result"].is_null() != self.plan.has_result,
                 "1: wrong result",
             );
+        }
+        // A handler's wait for its memo counts towards its timeout, like any other request that it makes.
+        if self.history.outcome.is_none() && self.plan.has_memos && self.history.met_fault {
+            let has_timed_out = self
+                .history
+                .delivered_at
+                .is_some_and(|at| at.elapsed() >= HANDLER_TIMEOUT);
+            self.history.may_die |= has_timed_out && self.is_last_attempt();
         }
         if self.history.outcome.is_some() && self.plan.has_memos {
             self.require(self.shown() == [50, 51, 100, 101], "memos: wrong output");
