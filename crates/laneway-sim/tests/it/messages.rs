@@ -2,6 +2,7 @@
 
 mod generator;
 mod jobs;
+mod lists;
 mod parts;
 mod record_packs;
 mod sleep;
@@ -32,6 +33,7 @@ enum Scope {
     Transactions,
     Workflows,
     Sleeps,
+    Lists,
 }
 
 /// `MESSAGE_MODEL_SEEDS` asks for a longer search. `wanted` are the [`kinds`] of reply that must occur.
@@ -86,8 +88,12 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
             let cases = generator.use_record_packs();
             seen.extend(cases.map_err(|why| format!("seed {seed}, record packs at step {step}: {why}"))?);
         }
-        let extra = (scope == Scope::Sleeps).then(|| generator.draw_sleep());
-        let command = extra.flatten().unwrap_or_else(|| generator.next_command());
+        let extra = match scope {
+            Scope::Sleeps => generator.draw_sleep(),
+            Scope::Lists => generator.draw_lists(),
+            _ => None,
+        };
+        let command = extra.unwrap_or_else(|| generator.next_command());
         let pair = &mut generator.pair;
         let reply = pair.apply(&command).and_then(|reply| {
             if (step + 1) % stride == 0 {
@@ -211,14 +217,6 @@ fn workflows_match_the_model() {
 #[test]
 fn sleeping_jobs_match_the_model() {
     let wanted = [
-        "append Ok(())",
-        "append misplaced",
-        "append Err(Full)",
-        "append Err(NoJob)",
-        "append Err(OutputMissing)",
-        "append Err(Receipt(Expired))",
-        "append Err(Receipt(Superseded))",
-        "job on disk, deleted with its lists",
         "sleep Ok(())",
         "sleep Err(Unsupported)",
         "sleep Err(Retry)",
@@ -233,6 +231,21 @@ fn sleeping_jobs_match_the_model() {
         "purged a part",
     ];
     run(Scope::Sleeps, &wanted);
+}
+
+#[test]
+fn output_and_memos_match_the_model() {
+    let wanted = [
+        "append Ok(())",
+        "append misplaced",
+        "append Err(Full)",
+        "append Err(NoJob)",
+        "append Err(OutputMissing)",
+        "append Err(Receipt(Expired))",
+        "append Err(Receipt(Superseded))",
+        "job on disk, deleted with its lists",
+    ];
+    run(Scope::Lists, &wanted);
 }
 
 #[test]

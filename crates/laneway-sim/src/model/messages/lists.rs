@@ -34,9 +34,9 @@ impl MessageModel {
         let lists = &mut self.record_mut(id).lists;
         let emitted = length(&lists[ListKind::Output as usize]);
         let list = &mut lists[append.kind as usize];
-        let blocks = list.iter().map(|(_, block)| block).chain([&append.block]);
+        let bytes: u64 = list.iter().map(|(_, block)| u64::from(block.bytes)).sum();
         let fits = match append.kind {
-            ListKind::Output => blocks.map(|it| u64::from(it.bytes)).sum::<u64>() <= OUTPUT_BYTES_MAX,
+            ListKind::Output => bytes + u64::from(append.block.bytes) <= OUTPUT_BYTES_MAX,
             ListKind::Memos => length(list) + append.count <= MEMOS_MAX,
         };
         match length(list) {

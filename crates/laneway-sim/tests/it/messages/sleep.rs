@@ -1,9 +1,9 @@
-//! The generator's sleeps, wakes, logs, appends and purges of waiting messages.
+//! The generator's sleeps, wakes, logs and purges of waiting messages.
 
 use laneway_core::command::Block;
 use laneway_core::ids::Offset;
 use laneway_core::internal::controls::{ControlOp, PurgeWaiting};
-use laneway_core::internal::jobs::{Append, JobEnd, JobRecord, ListKind, NewLog, Sleep, SleepCopy};
+use laneway_core::internal::jobs::{JobEnd, JobRecord, NewLog, Sleep, SleepCopy};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::time::WallTime;
 use rand::Rng;
@@ -54,36 +54,9 @@ impl Generator {
                 }
             }
             37..45 => self.draw_logs(),
-            45..65 => self.draw_appends(),
-            65..70 => ControlOp::ForgetMemos(self.jobs.iter().copied().choose(&mut self.rng)?),
             _ => return None,
         };
         Some(MessageCommand::on(queue, Operation::Control(operation)))
-    }
-
-    /// Some receipts have ended. Some appends are repeats, leave a gap, or exceed a limit.
-    fn draw_appends(&mut self) -> ControlOp {
-        let receipts = Vec::from_iter(self.receipts.iter().rev().take(6).map(|(_, receipt)| *receipt));
-        let appends = receipts.into_iter().map(|receipt| {
-            let kind = self.pick(&[ListKind::Output, ListKind::Memos]);
-            let tables = self.pair.machine.messages();
-            let lists = tables
-                .job_id(receipt.position)
-                .and_then(|id| tables.job_lists(id));
-            let length = lists.map_or(0, |lists| lists.list(kind).length);
-            Append {
-                receipt,
-                kind,
-                at: self.pick(&[length, length, length, length + 1, length.saturating_sub(2)]),
-                count: self.pick(&[1, 2, 3, 600]),
-                output_needed: self.pick(&[0, 0, 0, 2]),
-                block: Block {
-                    at: self.rng.random_range(0..1 << 30),
-                    bytes: self.pick(&[9, 9, 9, 40 << 20]),
-                },
-            }
-        });
-        ControlOp::Append(appends.collect())
     }
 
     /// Some receipts have ended, and some logs were made from an older frame.

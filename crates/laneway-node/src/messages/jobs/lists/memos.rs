@@ -39,10 +39,10 @@ impl Messages {
         cursor: Option<&'a str>,
     ) -> Response<'a, Page<Memo>> {
         Box::pin(async move {
+            let queue = self.resolve(queue).await.map_err(failed)?.queue_id();
             let receipt = receipt
                 .parse()
                 .map_err(|_| failed(SettleError::Malformed.into()))?;
-            let queue = self.resolve(queue).await.map_err(failed)?.queue_id();
             self.read_memos(Whose::Delivery(queue, receipt), cursor).await
         })
     }

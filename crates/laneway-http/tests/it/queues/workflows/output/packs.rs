@@ -139,7 +139,7 @@ async fn lists_of_packed_and_running_jobs_survive_a_split_and_a_restore() {
     let (broker, node) = (&Broker::serve(cluster.node(0)).await, cluster.node(0));
     create(broker, json!({"name": "q"})).await;
     let job = json!([{"body": "{}", "keep": "1d"}]);
-    send_to_slot(broker, "q", 7, job.clone()).await;
+    send_to_slot(broker, "q", 8, job.clone()).await;
     let packed = &run_and_pack(broker, node).await;
     let mut running = Vec::new();
     for slot in 0..4 {
