@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import date
 
 import pytest
-from conftest import WAIT, wait_until
+from conftest import WAIT, Proxy, wait_until
 from test_work_command import Shop
 
 import laneway
@@ -275,6 +275,47 @@ def test_a_follower_resumes_where_its_stream_broke(client, proxy, proxied, name)
     assert len(proxy.requests) >= 5
     with pytest.raises(laneway.NotFoundError):
         next(client.job("00000000-0000-4000-8000-000000000000").follow())
+
+
+def test_a_follower_goes_on_at_another_node(client, url, name):
+    queue, failed = client.message_queue(name), []
+    job = queue.job(name="work")(lambda job: [job.emit(letter) for letter in "abc"])
+    with working(queue):
+        (handle := job.send()).result(WAIT)
+
+    def respond(request):
+        if not failed and request.path.endswith("/events"):
+            failed.append(request.headers["Host"])
+            return 200, request.forward()[1].partition(b'"c"')[0]
+        return None if request.headers["Host"] in failed else request.forward()
+
+    events = list(handle.follow())
+    with Proxy(url) as first, Proxy(url) as second, laneway.Client([first.url, second.url]) as both:
+        for node in first, second:
+            node.respond, node.response_headers = respond, {"Content-Type": "text/event-stream"}
+        assert list(both.job(handle.id).follow(after=events[0].id)) == events[1:]
+    asked = {each.headers.get("Last-Event-ID") for each in first.requests + second.requests}
+    assert asked - {None} == {events[0].id, events[2].id}
+
+
+def test_closing_a_client_ends_its_followers(client, url, name):
+    queue, may_end = client.message_queue(name), threading.Event()
+    job = queue.job(name="work")(lambda job: may_end.wait(WAIT))
+
+    async def main():
+        async with laneway.AsyncClient(url) as other:
+            events = other.job(job.send().id).follow()
+            assert (await anext(events)).kind == "start"
+            reading = asyncio.ensure_future(anext(events))
+            await asyncio.sleep(0)
+        with pytest.raises(laneway.LanewayError, match="closed"):
+            await asyncio.wait_for(reading, WAIT / 2)
+
+    with working(queue):
+        try:
+            asyncio.run(main())
+        finally:
+            may_end.set()
 
 
 def test_an_older_broker_gives_a_clear_error(proxy, proxied, name):

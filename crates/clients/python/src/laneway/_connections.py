@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from time import monotonic
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 import aiohttp
 
@@ -158,6 +159,8 @@ class Pools:
         self._current: dict[Endpoint, Pool] = {}
         self._open: set[Pool] = set()
         self._closing: set[asyncio.Task[None]] = set()
+        # A session that closes does not wake the readers of its responses.
+        self.streams: WeakSet[aiohttp.ClientResponse] = WeakSet()
 
     def acquire(self, endpoint: Endpoint) -> Pool:
         pool = self._current.get(endpoint)
@@ -191,6 +194,8 @@ class Pools:
             task.add_done_callback(self._closing.discard)
 
     async def close(self) -> None:
+        for response in list(self.streams):
+            response.close()
         while self._open:
             await self._open.pop().session.close()
         await asyncio.gather(*self._closing, return_exceptions=True)

@@ -111,6 +111,8 @@ async def _stream(transport: Transport, node: Node, path: str, after: str | None
             if response.content_type != "text/event-stream":
                 raise ValueError("a proxy has responded")
             node.endpoint.on_broker_response(response.headers)
+            transport.check_usable()
+            pools.streams.add(response)
             unfinished = b""
             async for chunk in response.content.iter_any():
                 *lines, unfinished = (unfinished + chunk).split(b"\n")
