@@ -80,17 +80,7 @@ def check_relay(reader, port):
 
         def follow(*options):
             url = f"127.0.0.1:{port}/jobs/{handle.id}/events"
-            curl = [
-                "curl",
-                "-sN",
-                "--noproxy",
-                "*",
-                "--max-time",
-                "600",
-                "--retry",
-                "9",
-                "--retry-connrefused",
-            ]
+            curl = ["curl", "-sN", "--noproxy", "*", "-m", "600", "--retry", "9", "--retry-connrefused"]
             with subprocess.Popen([*curl, *options, url], stdout=subprocess.PIPE, text=True) as process:
                 events = (json.loads(line[5:]) for line in process.stdout if line.startswith("data:"))
                 yield from (each for each in events if each["kind"] == "output")
