@@ -180,6 +180,29 @@ test('a follower resumes where its stream broke', async (t) => {
   await assert.rejects(all(connect(t).job('00000000-0000-4000-8000-000000000000').follow()), { code: 'job_not_found' });
 });
 
+test('a follower goes on at another node', async (t) => {
+  const handle = await start(t, (_, job) => [...'abc'].forEach((letter) => job.emit(letter)));
+  await handle.result();
+  const [events, asked] = [await all(handle.follow()), []];
+  const startNode = async () => {
+    const server = http.createServer(async ({ url: path, headers }, response) => {
+      const after = headers['last-event-id'];
+      if (!after) return response.end('{}');
+      const isFirst = asked.push(after) === 1;
+      const text = await (await fetch(`${url}${path}?after=${after}`)).text();
+      response.writeHead(200, { 'content-type': 'text/event-stream' });
+      if (isFirst) response.write(text.split('"c"')[0], () => server.close().closeAllConnections());
+      else response.end(text);
+    });
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    t.after(() => server.close().closeAllConnections());
+    return `127.0.0.1:${server.address().port}`;
+  };
+  const client = connect(t, { urls: [await startNode(), await startNode()] });
+  assert.deepEqual(await all(client.job(handle.id).follow({ after: events[0].id })), events.slice(1));
+  assert.deepEqual([asked.length, asked[0]], [2, events[0].id]);
+});
+
 test('an older broker gives a clear error', async (t) => {
   const revive = (key, value) => (key === 'keepsOutput' ? undefined : value);
   const noRoute = { status: 404, body: { error: { code: 'no_such_route' } } };
