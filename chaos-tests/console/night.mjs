@@ -132,9 +132,8 @@ export async function night(cluster, tab) {
   await ask('what happened last night', async () => {
     await tab.click('link', 'Last day');
     await page.getByRole('img', { name: 'Backlog over time' }).waitFor();
-    // The cluster is younger than a day, and the restart leaves no second gap.
-    await tab.sees('Figures are missing');
-    assert.ok(Date.parse(await page.locator('[data-key=window] time').last().getAttribute('datetime')) < restartedAt);
+    // The cluster is younger than a day, which is no gap, and the restart leaves none.
+    assert.equal(await page.getByText('Figures are missing').count(), 0);
   });
 
   await ask('which jobs failed last night', async () => {

@@ -6,6 +6,7 @@ import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
 import { jobs } from './jobs.mjs';
+import { longJobs } from './long-jobs.mjs';
 import { lookup } from './lookup.mjs';
 import { namedJobs } from './named-jobs.mjs';
 import { night } from './night.mjs';
@@ -151,6 +152,7 @@ await jobs(cluster, tab);
 await lookup(cluster, tab);
 await workflows(cluster, tab);
 await namedJobs(cluster, tab);
+await longJobs(cluster, tab);
 await night(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {

@@ -1,6 +1,7 @@
 // Connects clicks, keys and input to navigation and actions.
 
 import { dialog, selectedIds, start } from './actions.mjs';
+import { showCounts } from './counts.mjs';
 import { all } from './dom.mjs';
 import { focusContent, navigate, refresh } from './navigation.mjs';
 import { setToken } from './session.mjs';
@@ -104,7 +105,7 @@ document.addEventListener('keydown', (event) => {
   previousKey = event.key;
 });
 
-document.addEventListener('viewshown', showSelection);
+for (const show of [showSelection, showCounts]) document.addEventListener('viewshown', show);
 addEventListener('popstate', () => {
   dialog.close();
   refresh();

@@ -74,9 +74,14 @@ async function load() {
   previousLoadMs = loadMs;
 }
 
+/** Whether the user can see updates, and wants them. */
+export function isWatched() {
+  return !document.hidden && !('frozen' in root.dataset);
+}
+
 /** @param {number} delayMs */
 function poll(delayMs) {
-  timer = window.setTimeout(() => (document.hidden || 'frozen' in root.dataset ? poll(250) : load()), delayMs);
+  timer = window.setTimeout(() => (isWatched() ? load() : poll(250)), delayMs);
 }
 
 /** @param {string} html A view, in which the server has escaped all user text. */

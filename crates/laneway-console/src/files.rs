@@ -13,6 +13,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "assets/actions.mjs",
     "assets/batches.mjs",
     "assets/components.css",
+    "assets/counts.mjs",
     "assets/dom.mjs",
     "assets/form.mjs",
     "assets/icon.svg",

@@ -9,6 +9,7 @@ pub(crate) fn register(environment: &mut Environment<'_>) {
     environment.add_filter("number", number);
     environment.add_filter("duration", duration);
     environment.add_filter("relative", relative);
+    environment.add_filter("elapsed", elapsed);
     environment.add_filter("seconds_since", seconds_since);
     environment.add_filter("pretty", pretty);
     environment.add_filter("fromjson", |text: &str| {
@@ -67,15 +68,25 @@ fn duration(ms: u64) -> String {
     }
 }
 
-fn relative(state: &State<'_, '_>, time: &str) -> String {
-    let Ok(parsed) = OffsetDateTime::parse(time, &Rfc3339) else {
-        return time.to_owned();
-    };
+/// From this time until now, by the broker's clock.
+fn age(state: &State<'_, '_>, time: &str) -> Option<time::Duration> {
+    let parsed = OffsetDateTime::parse(time, &Rfc3339).ok()?;
     let offset_ms = state
         .lookup("dev")
         .and_then(|dev| dev.get_attr("clockOffsetMs").ok()?.as_i64());
     let now = OffsetDateTime::now_utc() + time::Duration::milliseconds(offset_ms.unwrap_or(0));
-    let seconds = (now - parsed).whole_seconds();
+    Some(now - parsed)
+}
+
+/// In seconds.
+fn elapsed(state: &State<'_, '_>, time: &str) -> Option<f64> {
+    Some(age(state, time)?.as_seconds_f64().max(0.0))
+}
+
+fn relative(state: &State<'_, '_>, time: &str) -> String {
+    let Some(seconds) = age(state, time).map(time::Duration::whole_seconds) else {
+        return time.to_owned();
+    };
     let span = duration(seconds.unsigned_abs() * 1000);
     match seconds {
         0 => "now".to_owned(),

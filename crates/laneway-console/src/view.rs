@@ -6,6 +6,7 @@
 //! - `api_if_allowed(target)`: the same, but only a 403 gives `none`.
 //! - `api_if_found(target)`: the same, but only a 404 gives `none`.
 //! - `api_if_supported(target)`: the same, but only a 409 gives `none`, as below the route's feature level.
+//! - `failure(target)`: the `status` and `message` with which a GET fails, or `none`.
 //! - `celery_result(id)`: what a Celery task has stored, or `none`.
 //! - `missing_partitions()`: the partitions that the responses so far have left out.
 
@@ -68,7 +69,7 @@ impl View {
         } else {
             api.get("/v1/me")
         };
-        let [required, optional, results] = [(); 3].map(|()| Arc::clone(&api));
+        let [required, optional, failing, results] = [(); 4].map(|()| Arc::clone(&api));
         let none_on = |status: u16| {
             let api = Arc::clone(&api);
             Value::from_function(move |target: &str| match api.get(target) {
@@ -84,6 +85,9 @@ impl View {
             dev => api.get(crate::DEV_SETTINGS).ok(),
             api => Value::from_function(move |target: &str| required.get(target).map_err(abort)),
             try_api => Value::from_function(move |target: &str| optional.get(target).ok()),
+            failure => Value::from_function(move |target: &str| {
+                failing.get(target).err().map(|it| context! { status => it.status, message => it.message })
+            }),
             api_if_allowed,
             api_if_found,
             api_if_supported,

@@ -20,12 +20,14 @@ pub(crate) fn window(query: &Query) -> Result<Option<Window>, ApiError> {
 }
 
 /// Where a chart lacks samples for more than twice their longest distance. `times` are in ascending order.
+/// There was nothing to sample before its first queue was `created`.
 pub(crate) fn missing_samples(
     times: impl Iterator<Item = WallTime>,
     window: Window,
+    created: Option<WallTime>,
     now: WallTime,
 ) -> Vec<Gap> {
-    let (mut gaps, mut from) = (Vec::new(), window.start(now));
+    let (mut gaps, mut from) = (Vec::new(), window.start(now).max(created.unwrap_or(now)));
     for to in times.chain([now]) {
         let is_coarse = from < Window::Hour.start(now);
         if from.plus_seconds(if is_coarse { 1_800 } else { 600 }) < to {

@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use laneway_core::ids::QueueId;
+use laneway_core::time::WallTime;
 use parking_lot::Mutex;
 
 use crate::access::{Permission, Principal};
@@ -77,6 +78,7 @@ struct Member {
     paused: bool,
     /// `None` for a lane queue.
     row: Option<Arc<Queue>>,
+    created: WallTime,
     is_dead_letter_queue: bool,
 }
 
@@ -107,6 +109,14 @@ impl Inspector {
         let may_list = caller.check(Permission::QueuesList).is_ok();
         let all = self.local_members(|kind, project, name| may_list && scope.includes(kind, project, name));
         all.into_iter().map(|it| (it.id, (it.kind, it.name))).collect()
+    }
+
+    /// When the oldest queue of the scope or the cluster was created. No earlier figure can be missing.
+    #[doc(hidden)]
+    pub fn first_created(&self, scope: Option<Scope<'_>>) -> Option<WallTime> {
+        let all =
+            self.local_members(|kind, project, name| scope.is_none_or(|it| it.includes(kind, project, name)));
+        all.iter().map(|member| member.created).min()
     }
 
     async fn members(&self, scope: Scope<'_>) -> Result<Vec<Member>, Error> {
@@ -145,6 +155,7 @@ impl Inspector {
                     id: row.id,
                     paused: catalog.controls(row.id).paused,
                     row: None,
+                    created: row.created,
                     is_dead_letter_queue: false,
                 });
             }
@@ -178,6 +189,7 @@ impl Inspector {
                     id: row.queue_id(),
                     paused: row.settings.paused,
                     row: Some(Arc::clone(row)),
+                    created: row.created,
                     is_dead_letter_queue,
                 });
             }

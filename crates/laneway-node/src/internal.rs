@@ -121,6 +121,7 @@ pub mod jobs {
 
     pub use crate::messages::history::{FailingName, JobFigures};
     pub use crate::messages::jobs::actions::{JobAction, MatchedJobs};
+    pub use crate::messages::jobs::arguments::ArgumentsPart;
     pub use crate::messages::jobs::context::JobContext;
     pub use crate::messages::jobs::delete::DeletedBatch;
     pub use crate::messages::jobs::failures::{Failures, FrequentError};

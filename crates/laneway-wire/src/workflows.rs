@@ -145,7 +145,8 @@ pub struct Job {
     pub group_id: Option<String>,
     /// Its attribute `job`. This and the following fields need feature level 5.
     pub name: Option<String>,
-    /// The first 4 KiB of its body. Null in a listing, and without the permission `peek`.
+    /// The first 4 KiB of its body. Null without the permission `peek`, and in a listing without
+    /// `withArguments`.
     pub arguments: Option<String>,
     /// Whether the body is longer than that.
     #[serde(default)]
@@ -249,6 +250,9 @@ pub struct JobNames {
     /// The times whose counts are lost in whole or in part. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<HistoryGap>,
+    /// The part of the window that was counted, which is short for a new queue. Divide by it for a rate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_seconds: Option<u64>,
 }
 
 /// The jobs of one name.
@@ -509,6 +513,22 @@ pub struct MatchedJobs {
     /// When the newest of them ended, or else was sent; null if none match. Give a dry run's first one as
     /// `until`, to leave out the jobs that come after it.
     pub newest_at: Option<String>,
+    /// The `cursor` of the next batch; null after the last.
+    pub next_cursor: Option<String>,
+}
+
+/// One batch of the jobs that match a filter, counted by state. Add up the batches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct JobStates {
+    pub waiting: u64,
+    pub ready: u64,
+    pub running: u64,
+    pub succeeded: u64,
+    pub failed: u64,
+    pub cancelled: u64,
+    pub skipped: u64,
     /// The `cursor` of the next batch; null after the last.
     pub next_cursor: Option<String>,
 }

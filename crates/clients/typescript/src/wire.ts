@@ -840,6 +840,7 @@ export interface components {
       gaps?: components['schemas']['HistoryGap'][];
       missingNodes: number[];
       names: components['schemas']['JobNameStats'][];
+      observedSeconds?: number | null;
       windowSeconds: number;
     };
     JobPage: {
@@ -854,6 +855,17 @@ export interface components {
     };
     /** @enum {string} */
     JobState: 'waiting' | 'ready' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped';
+    JobStates: {
+      cancelled: number;
+      failed: number;
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+      ready: number;
+      running: number;
+      skipped: number;
+      succeeded: number;
+      waiting: number;
+    };
     /** @enum {string} */
     JobWait: 'time' | 'retry' | 'step' | 'uniqueKey';
     KeyDetails: {
@@ -4074,6 +4086,7 @@ export interface components {
           groupId?: string;
           state?: string;
           error?: string;
+          arguments?: string;
           since?: string;
           until?: string;
           dryRun?: boolean;
@@ -4089,6 +4102,7 @@ export interface components {
           groupId?: string;
           state?: string;
           error?: string;
+          arguments?: string;
           since?: string;
           until?: string;
           forgetMemos?: boolean;
@@ -4105,6 +4119,7 @@ export interface components {
           groupId?: string;
           state?: string;
           error?: string;
+          arguments?: string;
           since?: string;
           until?: string;
           dryRun?: boolean;
@@ -4120,11 +4135,27 @@ export interface components {
           groupId?: string;
           state?: string;
           error?: string;
+          arguments?: string;
           since?: string;
           until?: string;
           cursor?: string;
         };
         response: components['schemas']['MatchedJobs'];
+      };
+      /** Count a batch of the jobs that match a filter, by state */
+      'GET /v1/job-states': {
+        query: {
+          queue?: string;
+          name?: string;
+          groupId?: string;
+          state?: string;
+          error?: string;
+          arguments?: string;
+          since?: string;
+          until?: string;
+          cursor?: string;
+        };
+        response: components['schemas']['JobStates'];
       };
       /** Delete a batch of finished jobs that are in no workflow */
       'DELETE /v1/jobs': {
@@ -4136,7 +4167,7 @@ export interface components {
         };
         response: components['schemas']['DeletedRecords'];
       };
-      /** List jobs, newest first, without their values */
+      /** List jobs, newest first, without their results */
       'GET /v1/jobs': {
         query: {
           queue?: string;
@@ -4144,8 +4175,10 @@ export interface components {
           groupId?: string;
           state?: string;
           error?: string;
+          arguments?: string;
           since?: string;
           until?: string;
+          withArguments?: boolean;
           limit?: number;
           cursor?: string;
         };
@@ -5137,6 +5170,7 @@ export type JobNames = components['schemas']['JobNames'];
 export type JobPage = components['schemas']['JobPage'];
 export type JobSleep = components['schemas']['JobSleep'];
 export type JobState = components['schemas']['JobState'];
+export type JobStates = components['schemas']['JobStates'];
 export type JobWait = components['schemas']['JobWait'];
 export type KeyDetails = components['schemas']['KeyDetails'];
 export type KeyLimits = components['schemas']['KeyLimits'];

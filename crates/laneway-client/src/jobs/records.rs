@@ -1,7 +1,7 @@
 //! Listing and counting jobs, acting on many, their figures by name, and deleting one. All need feature
 //! level 5 unless noted.
 
-use laneway_wire::workflows::{JobNames, JobPage, JobState, MatchedJobs};
+use laneway_wire::workflows::{JobNames, JobPage, JobState, JobStates, MatchedJobs};
 
 use super::{JOBS, path};
 use crate::path::{push_given, push_query};
@@ -27,6 +27,8 @@ pub struct JobQuery {
     pub error: Option<String>,
     /// Like `since`, for the latest time.
     pub until: Option<String>,
+    /// Only those whose arguments contain this JSON, such as `{"order": 17}`. Needs feature level 9.
+    pub arguments: Option<String>,
 }
 
 impl JobQuery {
@@ -39,6 +41,7 @@ impl JobQuery {
                 ("groupId", self.group.as_deref()),
                 ("state", self.state.map(JobState::as_str)),
                 ("error", self.error.as_deref()),
+                ("arguments", self.arguments.as_deref()),
                 ("since", self.since.as_deref()),
                 ("until", self.until.as_deref()),
                 ("cursor", self.cursor.as_deref()),
@@ -73,6 +76,11 @@ impl Client {
     /// Counts one batch of matching jobs. Needs feature level 8.
     pub async fn count_jobs(&self, query: &JobQuery) -> Result<MatchedJobs, ClientError> {
         self.get(&query.path("/v1/job-count".to_owned())).await
+    }
+
+    /// Counts one batch of matching jobs by state. Needs a broker of 0.9.
+    pub async fn count_job_states(&self, query: &JobQuery) -> Result<JobStates, ClientError> {
+        self.get(&query.path("/v1/job-states".to_owned())).await
     }
 
     /// Acts on one batch of matching jobs, or in a dry run counts it. Needs feature level 8.

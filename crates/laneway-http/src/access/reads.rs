@@ -31,6 +31,13 @@ pub(crate) fn record_job_read(gateway: &Gateway, queue: &str, job: JobRef) {
     });
 }
 
+/// Records that jobs were matched by their arguments. An empty `queue` stands for all of the caller's.
+pub(crate) fn record_job_search(gateway: &Gateway, queue: &str) {
+    record_in_background(gateway, AuditAction::Peek, queue, || {
+        std::future::ready((queue.to_owned(), "search in the arguments of jobs".to_owned()))
+    });
+}
+
 fn record_in_background<F>(gateway: &Gateway, action: AuditAction, source: &str, describe: impl FnOnce() -> F)
 where
     F: Future<Output = (String, String)> + Send + 'static,

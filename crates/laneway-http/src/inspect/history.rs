@@ -27,7 +27,12 @@ pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response
     let throughput = inspector.queue_throughput(scope, window, since).await?;
     if chosen.is_some() {
         let times = points.iter().filter(|point| !point.partial).map(|point| point.at);
-        let gaps = history::missing_samples(times, window, call.messages().now());
+        let gaps = history::missing_samples(
+            times,
+            window,
+            inspector.first_created(Some(scope)),
+            call.messages().now(),
+        );
         body.gaps = history::gaps([gaps, throughput.gaps].concat());
         body.missing_nodes = throughput.missing_nodes;
     }

@@ -120,7 +120,8 @@ fn add_timeline(
     }
     if let Some(window) = window {
         let times = points.iter().map(|point| point.at);
-        body.gaps = history::gaps(history::missing_samples(times, window, now));
+        let created = call.gateway.node.inspector().first_created(None);
+        body.gaps = history::gaps(history::missing_samples(times, window, created, now));
     }
     let timeline = points.into_iter().map(|point| wire::TimelinePoint {
         time_ms: point.at.0 / 1000,

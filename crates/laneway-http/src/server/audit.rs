@@ -20,9 +20,10 @@ use crate::query::Query;
 const ACTIONS_BY_PATH: &[(&str, &str, Option<AuditAction>)] = &[
     // Its queues are in the body, so its handler records it.
     ("post", "/api/v1/fetch", None),
-    // These two show no payloads or results.
+    // These show no payloads or results.
     ("get", "/v1/workflows", None),
     ("get", "/v1/job-count", None),
+    ("get", "/v1/job-states", None),
     ("post", "/v1/jobs/{id}/cancel", Some(AuditAction::CancelJob)),
     ("post", "/v1/jobs/{id}/wake", Some(AuditAction::WakeJob)),
     ("post", "/v1/job-actions/cancel", Some(AuditAction::CancelJob)),
@@ -173,7 +174,7 @@ impl Audited {
 
     fn detail(&self, status: StatusCode) -> String {
         let method = self.route.operation.method.to_uppercase();
-        format!("{} {method} {}", status.as_u16(), self.uri)
+        format!("{} {method} {}", status.as_u16(), without_arguments(&self.uri))
     }
 
     async fn queue_name(&self) -> Option<String> {
@@ -200,6 +201,19 @@ impl Audited {
                 .pop_first(),
         }
     }
+}
+
+/// Hides a filter on the arguments of jobs, because the trail's readers may not be allowed to peek.
+fn without_arguments(uri: &Uri) -> String {
+    let uri = uri.to_string();
+    let Some((path, query)) = uri.split_once('?') else {
+        return uri;
+    };
+    let is_filter = |pair| Query::parse(pair).is_ok_and(|pair| pair.text("arguments").is_some());
+    let pairs = query
+        .split('&')
+        .map(|pair| if is_filter(pair) { "arguments=*" } else { pair });
+    format!("{path}?{}", Vec::from_iter(pairs).join("&"))
 }
 
 fn may_have_taken_effect(response: &Response) -> bool {

@@ -2,18 +2,29 @@
 
 use std::time::Duration;
 
-use laneway_node::internal::jobs::{JobFilter, JobId, JobSelection};
+use laneway_node::access::Permission;
+use laneway_node::internal::jobs::{ArgumentsPart, JobFilter, JobId, JobSelection};
 use laneway_node::messages::WallTime;
 use laneway_wire::input::duration;
 
 use super::{params, view};
+use crate::access::reads::record_job_search;
 use crate::error::ApiError;
 use crate::job_state::job_state;
 use crate::names::quoted;
 use crate::queues::call::Call;
 use crate::stamp;
 
-pub(super) const PARAMETERS: &[&str] = &["queue", "name", "groupId", "state", "error", "since", "until"];
+pub(super) const PARAMETERS: &[&str] = &[
+    "queue",
+    "name",
+    "groupId",
+    "state",
+    "error",
+    "arguments",
+    "since",
+    "until",
+];
 
 const ERROR_CHARS_MAX: usize = 256;
 
@@ -24,6 +35,8 @@ pub(super) async fn selection(call: &Call) -> Result<JobSelection, ApiError> {
             "error can have at most {ERROR_CHARS_MAX} characters"
         )));
     }
+    let arguments = call.query.text("arguments").map(ArgumentsPart::parse).transpose();
+    let arguments = arguments.map_err(|why| ApiError::bad_request(format!("arguments {why}")))?;
     let filter = JobFilter {
         project: call.caller().project().to_owned(),
         queue: params::queue_name(call).await?,
@@ -33,7 +46,14 @@ pub(super) async fn selection(call: &Call) -> Result<JobSelection, ApiError> {
         before: time(call, "until")?.map(|until| (WallTime(until.0.saturating_add(1)), JobId(0))),
         group: None,
     };
+    if arguments.is_some() {
+        // Even a count tells what the arguments are.
+        call.caller().check(Permission::Peek)?;
+        record_job_search(&call.gateway, filter.queue.as_deref().unwrap_or_default());
+    }
     Ok(JobSelection {
+        arguments,
+        with_arguments: false,
         filter,
         error: error.map(str::to_lowercase),
         group: call.query.text("groupId").map(str::to_owned),

@@ -1,4 +1,4 @@
-//! Listing jobs, and their figures by name.
+//! Listing jobs, and their figures by state and by name.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -14,10 +14,39 @@ use crate::queues::call::{Call, PAGING};
 use crate::{history, json, stamp};
 
 pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(gateway, request, &[filter::PARAMETERS, PAGING].concat()).await?;
-    let (selection, page) = (filter::selection(&call).await?, call.page()?);
+    let call = Call::read(
+        gateway,
+        request,
+        &[filter::PARAMETERS, PAGING, &["withArguments"]].concat(),
+    )
+    .await?;
+    let (mut selection, page) = (filter::selection(&call).await?, call.page()?);
+    selection.with_arguments = call.query.strict_flag("withArguments")?;
     let page = call.messages().selected_jobs(selection, &page).await?;
-    Ok(job::page(&call, page, view::job).await)
+    let without_log = |status| {
+        let mut job = view::job(status);
+        job.log = None;
+        job
+    };
+    Ok(job::page(&call, page, without_log).await)
+}
+
+pub(crate) async fn states(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[filter::PARAMETERS, &["cursor"]].concat()).await?;
+    let (selection, cursor) = (filter::selection(&call).await?, call.query.text("cursor"));
+    let (counts, next_cursor) = call.messages().count_job_states(selection, cursor).await?;
+    let mut body = wire::JobStates::default();
+    [
+        body.waiting,
+        body.ready,
+        body.running,
+        body.succeeded,
+        body.failed,
+        body.cancelled,
+        body.skipped,
+    ] = counts;
+    body.next_cursor = next_cursor;
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -27,6 +56,7 @@ pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response
     let figures = call.messages().job_names(&queue, window).await?;
     let mut body = wire::JobNames::default();
     (body.window_seconds, body.missing_nodes) = (window.seconds(), figures.missing_nodes);
+    body.observed_seconds = Some(figures.observed_seconds);
     body.gaps = history::gaps(figures.gaps);
     for (name, NameCounts { ended, failures }) in figures.names {
         let mut shown = wire::JobNameStats::default();

@@ -47,7 +47,7 @@ impl Inspector {
             if !messages.shares_rollups() {
                 let mut counts = self.own_traffic(&queues);
                 counts.extend(self.ask_peers(&ReadTraffic(queues)).await.received().flatten());
-                found.rates = rates(&counts, since, self.now());
+                found.rates = rates(&counts, since, WallTime(0), self.now());
                 return Ok(found);
             }
             found.missing_nodes = messages.refresh_rollups(&queues).await;
@@ -56,9 +56,12 @@ impl Inspector {
                 found.rates = earlier_rates(&counts_of(window), since, now);
             }
             let covered = found.rates.last().map(|last| last.0).unwrap_or_default();
-            let recent = rates(&counts_of(Window::Hour), since, now).into_iter();
+            let rows = || members.iter().filter_map(|member| member.row.as_ref());
+            let observed = rows().map(|row| messages.observed_since(row, Window::Hour)).min();
+            let recent =
+                rates(&counts_of(Window::Hour), since, observed.unwrap_or_default(), now).into_iter();
             found.rates.extend(recent.filter(|rates| rates.0 > covered));
-            for row in members.iter().filter_map(|member| member.row.as_ref()) {
+            for row in rows() {
                 found.gaps.extend(messages.count_gaps(row, window));
             }
             Ok(found)
@@ -84,8 +87,9 @@ fn earlier_rates(counts: &[IntervalCount], since: WallTime, now: WallTime) -> Ve
     steps.filter(|_| since < hour).map(rates_of).collect()
 }
 
-/// The current interval may have just begun, so it is merged with the one before.
-fn rates(counts: &[IntervalCount], since: WallTime, now: WallTime) -> Vec<Rates> {
+/// The current interval may have just begun, so it is merged with the one before. The interval in which
+/// counting began, at `observed`, is that much shorter.
+fn rates(counts: &[IntervalCount], since: WallTime, observed: WallTime, now: WallTime) -> Vec<Rates> {
     let last = (now.0 / INTERVAL_US).saturating_sub(1);
     let since = since.max(Window::Hour.start(now)).0;
     let first = (since / INTERVAL_US).min(last).saturating_sub(1);
@@ -98,7 +102,12 @@ fn rates(counts: &[IntervalCount], since: WallTime, now: WallTime) -> Vec<Rates>
         };
         let own = counts.iter().filter(|count| count.0.min(last) == interval);
         let (sent, acknowledged) = own.fold((0, 0), |sum, count| (sum.0 + count.1, sum.1 + count.2));
-        let seconds = (end - start) as f64 / 1e6;
+        let start = if (start..end).contains(&observed.0) {
+            observed.0
+        } else {
+            start
+        };
+        let seconds = ((end - start) as f64 / 1e6).max(1.0);
         (
             WallTime(end),
             sent as f64 / seconds,
@@ -127,8 +136,10 @@ mod tests {
         let at = |second| WallTime(0).plus_seconds(second);
         let counts = [(0, 9, 9), (1, 30, 0), (1, 60, 15), (3, 10, 0), (4, 30, 80)];
         assert_eq!(
-            rates(&counts, at(70), at(130)),
+            rates(&counts, at(70), at(0), at(130)),
             [(at(60), 3.0, 0.5), (at(90), 0.0, 0.0), (at(130), 1.0, 2.0)]
         );
+        let new_queue = rates(&[(4, 30, 80)], at(130), at(120), at(130));
+        assert_eq!(new_queue.last(), Some(&(at(130), 3.0, 8.0)));
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::QueueId;
+use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,8 @@ pub struct JobFigures {
     pub has_failures: bool,
     pub missing_nodes: Vec<u16>,
     pub gaps: Vec<Gap>,
+    /// The part of the window that the counts cover. It is at least 1.
+    pub observed_seconds: u64,
 }
 
 #[derive(Debug)]
@@ -94,7 +97,7 @@ impl Messages {
             self.router.require_level(level, action).await?;
             let id = queue.queue_id();
             if !self.router.has_level(FeatureLevel::RELEASE_0_8).await? {
-                return Ok(self.unshared_names(id).await);
+                return Ok(self.unshared_names(queue).await);
             }
             let missing_nodes = self.refresh_rollups(&[id]).await;
             let start = window.start(self.now());
@@ -110,6 +113,7 @@ impl Messages {
                 has_failures: true,
                 missing_nodes,
                 gaps: self.count_gaps(queue, window),
+                observed_seconds: self.seconds_since(self.observed_since(queue, window)),
             })
         })
     }
@@ -192,7 +196,23 @@ impl Messages {
         self.rollups.store.lock().gaps(queue.queue_id(), from, now)
     }
 
-    async fn unshared_names(&self, queue: QueueId) -> JobFigures {
+    pub(crate) fn observed_since(&self, queue: &Queue, window: Window) -> WallTime {
+        let (now, store) = (self.now(), self.rollups.store.lock());
+        store
+            .observed_since(queue.queue_id(), window, now)
+            .max(queue.created)
+    }
+
+    fn seconds_since(&self, start: WallTime) -> u64 {
+        self.now().0.saturating_sub(start.0).div_ceil(1_000_000).max(1)
+    }
+
+    async fn unshared_names(&self, queue: &Queue) -> JobFigures {
+        // The peers do not say since when they count.
+        let (since, queue) = (
+            Window::Hour.start(self.now()).max(queue.created),
+            queue.queue_id(),
+        );
         let mut names = self.own_names(queue);
         let (shares, missing_nodes) = self.ask_each_peer(&ReadNames(queue)).await;
         for (name, tally) in shares.into_iter().flatten() {
@@ -203,6 +223,7 @@ impl Messages {
             has_failures: false,
             missing_nodes,
             gaps: Vec::new(),
+            observed_seconds: self.seconds_since(since).min(Window::Hour.seconds()),
         }
     }
 

@@ -2,6 +2,7 @@
 //! deleting them.
 
 pub(crate) mod actions;
+pub(crate) mod arguments;
 pub(crate) mod context;
 pub(crate) mod declared;
 pub(crate) mod delete;
@@ -21,6 +22,7 @@ pub(crate) mod running;
 pub(crate) mod select;
 pub(crate) mod settling;
 pub(crate) mod sleep;
+pub(crate) mod states;
 pub(crate) mod store_logs;
 mod wait;
 mod wake;

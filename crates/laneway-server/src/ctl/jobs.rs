@@ -37,7 +37,13 @@ pub(super) enum JobCommand {
     /// List jobs, newest first.
     List(ListArgs),
     /// Count the jobs that match a filter.
-    Count(FilterArgs),
+    Count {
+        #[command(flatten)]
+        filter: FilterArgs,
+        /// Show a count for each state.
+        #[arg(long)]
+        by_state: bool,
+    },
     /// Show the counts, times and errors of the last hour's jobs, by name.
     Names {
         queue: String,
@@ -75,7 +81,7 @@ pub(super) enum JobCommand {
     /// Cancel a job, or all that match a filter and have not ended. Running ones are cancelled too.
     Cancel {
         /// Only this job. If it is a dead letter, that is deleted.
-        #[arg(conflicts_with_all = ["queue", "name", "group", "error", "state", "since", "until", "all", "dry_run"])]
+        #[arg(conflicts_with_all = ["queue", "name", "group", "error", "arguments", "state", "since", "until", "all", "dry_run"])]
         id: Option<String>,
         #[command(flatten)]
         many: ActionArgs,
@@ -182,7 +188,8 @@ impl JobCommand {
                 };
                 return many.run(action, client, json, yes).await;
             }
-            Self::Count(filter) => return actions::count(filter, client, json).await,
+            Self::Count { filter, by_state } if *by_state => return list::states(filter, client, json).await,
+            Self::Count { filter, .. } => return actions::count(filter, client, json).await,
             Self::Find {
                 queue,
                 unique_key,

@@ -138,3 +138,18 @@ fn parked_lanes_are_grouped_and_resumed_by_the_pattern_of_their_error() {
     assert_eq!(ctl.json(&format!("lane list {group}"))["total"], 2);
     assert_eq!(ctl.json(&format!("lane resume --all {group}"))["resumed"], 2);
 }
+
+#[test]
+fn arguments_select_jobs_to_count_and_cancel() {
+    let ctl = with_jobs(1);
+    ctl.ok(r#"queue send q --keep 1h {"order":17,"a":1} {"order":18}"#);
+    assert_eq!(ctl.ok(r#"job count --arguments {"order":17}"#), "1\n");
+    assert_eq!(
+        ctl.json(r#"job cancel --yes --arguments {"order":17}"#)["done"],
+        1
+    );
+    let counts = ctl.json("job count --by-state");
+    assert_eq!(json!([counts["ready"], counts["cancelled"]]), json!([2, 1]));
+    ctl.run(2, "job cancel --yes --arguments=", "");
+    ctl.run(2, r#"job cancel some-id --arguments {"order":18}"#, "");
+}

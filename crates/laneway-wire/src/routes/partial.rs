@@ -42,6 +42,7 @@ const PATHS: &[&str] = &[
     "/v1/dead-letters",
     "/v1/dead-letters/messages",
     "/v1/dead-letters/tasks",
+    "/v1/job-states",
     "/v1/jobs",
     "/v1/lanes/parked",
     "/v1/lanes/stuck",

@@ -5,7 +5,7 @@ use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage, JobStates,
     MatchedJobs, SendJobRequest, SendJobResponse, WakeRequest, Workflow, WorkflowPage, WorkflowRequest,
 };
 
@@ -32,6 +32,16 @@ const ERROR: Parameter = (
     Text,
     "Only those whose error contains this text, in any case.",
 );
+const ARGUMENTS: Parameter = (
+    "arguments",
+    Text,
+    "Only those whose arguments contain this JSON object or array, such as `{\"order\": 17}`. Needs feature level 9.",
+);
+const WITH_ARGUMENTS: Parameter = (
+    "withArguments",
+    Boolean,
+    "Also gives their `arguments`, and the `progress` of those that have not ended. Needs feature level 9.",
+);
 const SINCE: Parameter = (
     "since",
     Text,
@@ -43,11 +53,25 @@ const UNTIL: Parameter = (
     "Only those that ended, or else were sent, up to this RFC 3339 time or at least an age such as 1h ago.",
 );
 const DRY_RUN: Parameter = ("dryRun", Boolean, "Only counts.");
-const JOB_LISTING: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, LIMIT, CURSOR];
-const JOB_COUNT: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, CURSOR];
-const JOB_ACTION: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, DRY_RUN, CURSOR];
+const JOB_LISTING: &[Parameter] = &[
+    QUEUE,
+    NAME,
+    GROUP,
+    STATE,
+    ERROR,
+    ARGUMENTS,
+    SINCE,
+    UNTIL,
+    WITH_ARGUMENTS,
+    LIMIT,
+    CURSOR,
+];
+const JOB_COUNT: &[Parameter] = &[QUEUE, NAME, GROUP, STATE, ERROR, ARGUMENTS, SINCE, UNTIL, CURSOR];
+const JOB_ACTION: &[Parameter] = &[
+    QUEUE, NAME, GROUP, STATE, ERROR, ARGUMENTS, SINCE, UNTIL, DRY_RUN, CURSOR,
+];
 const JOB_REPLAY: &[Parameter] = &[
-    QUEUE, NAME, GROUP, STATE, ERROR, SINCE, UNTIL, FORGET, DRY_RUN, CURSOR,
+    QUEUE, NAME, GROUP, STATE, ERROR, ARGUMENTS, SINCE, UNTIL, FORGET, DRY_RUN, CURSOR,
 ];
 const FORGET: Parameter = (
     "forgetMemos",
@@ -85,9 +109,11 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
         doc("Send a named job, and optionally wait for its end; creates a missing queue if the key may; 200 for a duplicate")
             .body::<SendJobRequest>().created_or_existing::<SendJobResponse>();
     get "/v1/jobs" => workflows::list::jobs, Peek, "jobs",
-        doc("List jobs, newest first, without their values").query(JOB_LISTING).json::<JobPage>();
+        doc("List jobs, newest first, without their results").query(JOB_LISTING).json::<JobPage>();
     get "/v1/job-count" => workflows::actions::count, Peek, "jobs",
         doc("Count a batch of the jobs that match a filter").query(JOB_COUNT).json::<MatchedJobs>();
+    get "/v1/job-states" => workflows::list::states, Peek, "jobs",
+        doc("Count a batch of the jobs that match a filter, by state").query(JOB_COUNT).json::<JobStates>();
     // Not below /v1/jobs, where a cancel with an empty id could reach them.
     post "/v1/job-actions/cancel" => workflows::actions::cancel, Send, "jobs",
         doc("Cancel a batch of the matching jobs that have not ended; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();

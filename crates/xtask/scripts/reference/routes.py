@@ -28,7 +28,7 @@ class Area(NamedTuple):
 
 AREAS = [
     Area("Message queues", "message-queues.md", "/v1/queues /v1/messages /v1/routing"),
-    Area("Jobs and workflows", "jobs.md", "/v1/jobs /v1/job-count /v1/job-actions /v1/workflows"),
+    Area("Jobs and workflows", "jobs.md", "/v1/jobs /v1/job-count /v1/job-states /v1/job-actions /v1/workflows"),
     Area("Schedules", "job-controls.md#send-on-a-schedule", "/v1/schedules"),
     Area("Topics", "topics.md", "/v1/topics /v1/signing-certificates"),
     Area("Dead letters", "dead-letters.md", "/v1/dead-letters /api/v1/dlq"),

@@ -552,6 +552,18 @@ class JobMemoPage(TypedDict):
 JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 
 
+class JobStates(TypedDict):
+    cancelled: int
+    failed: int
+    missingPartitions: NotRequired[list[str]]
+    nextCursor: NotRequired[str | None]
+    ready: int
+    running: int
+    skipped: int
+    succeeded: int
+    waiting: int
+
+
 JobWait: TypeAlias = Literal["time", "retry", "step", "uniqueKey"]
 
 
@@ -2527,6 +2539,7 @@ class JobNames(TypedDict):
     gaps: NotRequired[list[HistoryGap]]
     missingNodes: list[int]
     names: list[JobNameStats]
+    observedSeconds: NotRequired[int | None]
     windowSeconds: int
 
 

@@ -32,3 +32,15 @@ pub enum Located {
 
 /// Jobs in descending order, and the place after which there may be more.
 pub type Listed<T> = (Vec<(JobKey, T)>, Option<JobKey>);
+
+/// Numbers of jobs, in the order of [`JobState`].
+pub type StateCounts = [u64; 7];
+
+/// One queue's jobs in one partition. Nodes exchange it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct QueueJobCounts {
+    pub queue_name: Box<str>,
+    pub jobs: StateCounts,
+    /// The jobs that have not ended are left out, because only a scan can tell their states.
+    pub lacks_open: bool,
+}

@@ -5,6 +5,7 @@
 //! in one pack, never in both. A job that has ended has the default start.
 
 pub(super) mod attempts;
+mod counts;
 mod delete;
 mod dormant;
 pub(super) mod index;

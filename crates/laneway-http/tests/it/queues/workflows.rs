@@ -1,6 +1,7 @@
 //! Jobs with records, and workflows.
 
 mod actions;
+mod arguments;
 mod held;
 mod history;
 mod log;

@@ -17,7 +17,7 @@ use laneway_raft::FeatureLevel;
 use super::errors::{done_but_unread, failed};
 use super::list::{format_cursor, resume};
 use super::records::Response;
-use super::select::{JobSelection, reserve_scan};
+use super::select::JobSelection;
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::leader::Apply;
 use crate::messages::{Error, Messages, Queue, WallTime};
@@ -130,7 +130,7 @@ impl Messages {
                 selection.filter.state = action.state(selection.filter.state)?;
                 self.router.catalog_up_to_date().await?;
             }
-            let (state, grant) = (selection.filter.state, reserve_scan().await?);
+            let (state, grant) = (selection.filter.state, self.reserve_scan(&selection).await?);
             let only_open = action.is_some() && state.is_none();
             let (jobs, end) = self.scan_selected(&selection, only_open, &grant).await?;
             let mut matched = MatchedJobs {

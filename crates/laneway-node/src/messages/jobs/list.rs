@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::errors::failed;
 use super::records::{FullJob, JobStatus, Response};
+use super::select::{ListWithArguments, Scan};
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::leader::Leader;
@@ -44,16 +45,16 @@ impl Messages {
 }
 
 impl Messages {
-    /// Up to `limit` jobs, for which the caller has reserved memory. `only_open` needs feature level 8.
+    /// Up to `limit` jobs, for which the caller has reserved memory.
     pub(super) async fn scan_jobs(
         &self,
         filter: &JobFilter,
-        only_open: bool,
+        scan: Scan,
         limit: usize,
     ) -> Result<Listed<FullJob>, RequestError> {
         let share = limit / usize::from(self.router.slots().count());
         let first = ListJobs(filter.clone(), share.max(PARTITION_JOBS_MIN).min(limit));
-        let lists = self.ask_lists(first, only_open).await?;
+        let lists = self.ask_lists(first, scan).await?;
         let head = |(jobs, end): &Listed<FullJob>| jobs.first().map(|(key, _)| *key).or(*end);
         let heads: Vec<JobKey> = lists.iter().filter_map(head).collect();
         let (mut jobs, end) = merge(lists, limit);
@@ -71,30 +72,32 @@ impl Messages {
         };
         let room = limit - jobs.len();
         let second = ListJobs(rest, room.div_ceil(reached.len()));
-        let (more, stopped) = merge(self.ask_lists(second, only_open).await?, room);
+        let (more, stopped) = merge(self.ask_lists(second, scan).await?, room);
         jobs.extend(more);
         let at_floor = floor.map(|time| end.min((time, JobId(0))));
         Ok((jobs, stopped.or(at_floor)))
     }
 
-    async fn ask_lists(&self, list: ListJobs, only_open: bool) -> Result<Vec<Listed<FullJob>>, RequestError> {
-        Ok(
-            if let Some(group) = list.0.group.clone()
-                && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
-            {
-                Box::pin(self.router.ask_all(ListTenantJobs {
-                    list,
-                    group,
-                    only_open,
-                }))
-                .await?
-            } else if only_open {
-                Box::pin(self.router.ask_all(ListOpenJobs(list))).await?
-            } else {
-                Box::pin(self.router.ask_all(list)).await?
-            },
-        )
+    async fn ask_lists(&self, list: ListJobs, scan: Scan) -> Result<Vec<Listed<FullJob>>, RequestError> {
+        let (group, only_open) = (list.0.group.clone(), scan.only_open);
+        if scan.with_arguments {
+            let request = ListWithArguments { list, group, only_open };
+            Box::pin(self.router.ask_all(request)).await
+        } else if let Some(group) = group
+            && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
+        {
+            let request = ListTenantJobs { list, group, only_open };
+            Box::pin(self.router.ask_all(request)).await
+        } else if only_open {
+            Box::pin(self.router.ask_all(ListOpenJobs(list))).await
+        } else {
+            Box::pin(self.router.ask_all(list)).await
+        }
     }
+}
+
+fn no_values(status: JobStatus) -> JobStatus {
+    JobStatus::without_values(status.job)
 }
 
 /// Narrows the filter to the jobs after the cursor.
@@ -129,14 +132,14 @@ fn merge<T>(lists: Vec<Listed<T>>, limit: usize) -> Listed<T> {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ListJobs(JobFilter, usize);
+pub(crate) struct ListJobs(pub(super) JobFilter, usize);
 
 impl AtLeader for ListJobs {
     const WRITES: bool = false;
     type Answer = Listed<FullJob>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        self.list(replicas, group, false).await
+        self.list(replicas, group, false, no_values).await
     }
 }
 
@@ -149,7 +152,7 @@ impl AtLeader for ListOpenJobs {
     type Answer = Listed<FullJob>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        self.0.list(replicas, group, true).await
+        self.0.list(replicas, group, true, no_values).await
     }
 }
 
@@ -167,16 +170,18 @@ impl AtLeader for ListTenantJobs {
 
     async fn run(mut self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         self.list.0.group = Some(self.group);
-        self.list.list(replicas, group, self.only_open).await
+        self.list.list(replicas, group, self.only_open, no_values).await
     }
 }
 
 impl ListJobs {
-    async fn list(
+    /// `keep` drops the values of a packed job that are not wanted.
+    pub(super) async fn list(
         self,
         replicas: &Replicas,
         group: PartitionId,
         only_open: bool,
+        keep: fn(JobStatus) -> JobStatus,
     ) -> Result<Listed<FullJob>, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
@@ -211,7 +216,7 @@ impl ListJobs {
             Located::Packed(id, frame) => Some((*id, *frame)),
             Located::Record(_) => None,
         });
-        let mut packed = leader.unpack(packed.collect(), false).await?;
+        let mut packed = leader.unpack(packed.collect(), keep).await?;
         let jobs = jobs.into_iter().filter_map(|(key, located)| {
             let status = match located {
                 Located::Record(job) => JobStatus::without_values(*job),
@@ -225,7 +230,7 @@ impl ListJobs {
         });
         let in_memory = (jobs.collect(), end);
         let Some(scan) = scan else { return Ok(in_memory) };
-        let on_disk = leader.list_packed(scan, filter).await?;
+        let on_disk = leader.list_packed(scan, filter, keep).await?;
         Ok(merge(vec![in_memory, on_disk], limit))
     }
 }

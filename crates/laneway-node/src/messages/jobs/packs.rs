@@ -67,11 +67,11 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Reads jobs from their frames. One whose pack has been removed meanwhile is missing.
+    /// Reads what `keep` leaves of jobs from their frames. One whose pack has been removed meanwhile is missing.
     pub(super) async fn unpack(
         &self,
         wanted: Vec<(JobId, Offset)>,
-        with_values: bool,
+        keep: fn(JobStatus) -> JobStatus,
     ) -> Result<BTreeMap<JobId, JobStatus>, RequestError> {
         let mut frames: BTreeMap<_, BTreeSet<JobId>> = BTreeMap::new();
         for (id, frame) in wanted {
@@ -85,12 +85,7 @@ impl Leader<'_> {
             let frame = self.on_disk(move |store| store.read(lane, at, at.plus(1), u64::MAX));
             let Some(frame) = frame.await?.pop() else { continue };
             for status in unpack(&frame.payload, |id| ids.contains(id)).map_err(|error| unreadable(&error))? {
-                let status = if with_values {
-                    status
-                } else {
-                    JobStatus::without_values(status.job)
-                };
-                all.insert(status.job.id, status);
+                all.insert(status.job.id, keep(status));
             }
         }
         Ok(all)

@@ -207,17 +207,26 @@ impl ReadJob {
     ) -> Result<Option<JobStatus>, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
-        let mut found = leader.read_job(self.1, is_large).await;
-        for _ in 1..READS_MAX {
-            if found.as_ref().is_err_and(|error| error.is(ErrorCode::Retry)) {
-                found = leader.read_job(self.1, is_large).await;
-            }
-        }
-        Ok(found?.filter(|status| *status.job.record.project == *self.0))
+        let found = leader.read_latest_job(self.1, is_large).await?;
+        Ok(found.filter(|status| *status.job.record.project == *self.0))
     }
 }
 
 impl Leader<'_> {
+    pub(super) async fn read_latest_job(
+        &self,
+        id: JobId,
+        is_large: bool,
+    ) -> Result<Option<JobStatus>, RequestError> {
+        let mut found = self.read_job(id, is_large).await;
+        for _ in 1..READS_MAX {
+            if found.as_ref().is_err_and(|error| error.is(ErrorCode::Retry)) {
+                found = self.read_job(id, is_large).await;
+            }
+        }
+        found
+    }
+
     async fn read_job(&self, id: JobId, is_large: bool) -> Result<Option<JobStatus>, RequestError> {
         let found = self.query(move |tables, now| {
             let packs = || tables.packs_with(id.slot(), PackKey::id(id.0), now.wall);
@@ -236,7 +245,7 @@ impl Leader<'_> {
                 let jobs = self.with_attempts(vec![*job]).await?;
                 self.with_values(jobs, u64::MAX, true).await?.pop()
             }
-            Ok(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], true).await?.remove(&id),
+            Ok(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], |all| all).await?.remove(&id),
         })
     }
 }

@@ -1,15 +1,24 @@
 //! The one filter for listing jobs, counting them and acting on them. Partitions apply its [`JobFilter`], and
 //! the gateway applies the rest to what they return.
 
+use laneway_core::ids::PartitionId;
 use laneway_core::internal::jobs::{JobFilter, JobState, JobView, Listed};
 use laneway_raft::FeatureLevel;
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
 
-use super::list::{LISTED_JOB_BYTES, format_cursor, resume};
-use super::records::{JobStatus, Response};
+use super::arguments::ArgumentsPart;
+use super::errors::failed;
+use super::list::{LISTED_JOB_BYTES, ListJobs, format_cursor, resume};
+use super::log::{self, LOG_BYTES_MAX};
+use super::records::{FullJob, JobStatus, PROGRESS_BYTES_MAX, Response};
+use super::request::ARGUMENT_BYTES_MAX;
 use crate::access::Principal;
-use crate::api::RequestError;
+use crate::api::{ErrorCode, RequestError};
 use crate::budget::{self, Grant};
-use crate::messages::{Messages, Page, PageRequest};
+use crate::messages::leader::Leader;
+use crate::messages::{Messages, Page, PageRequest, validate};
+use crate::routing::AtLeader;
 
 /// Jobs that one scan reads. It reads fewer while memory is short.
 const SCAN_JOBS_MIN: u64 = 32;
@@ -18,17 +27,57 @@ const SCAN_JOBS_MAX: u64 = 1_000;
 /// Scans after which a page is returned although it is not full.
 const PAGE_SCANS_MAX: usize = 10;
 
+/// The arguments are read with the log, which shares their frame.
+const VALUE_BYTES: u64 = (ARGUMENT_BYTES_MAX + LOG_BYTES_MAX + PROGRESS_BYTES_MAX) as u64;
+
+/// What a scan asks of the partitions.
+#[derive(Clone, Copy)]
+pub(super) struct Scan {
+    /// Needs feature level 8.
+    pub(super) only_open: bool,
+    /// Needs feature level 9.
+    pub(super) with_arguments: bool,
+}
+
 #[derive(Clone, Debug)]
 pub struct JobSelection {
     pub filter: JobFilter,
     /// Part of the job's error, in lower case.
     pub error: Option<String>,
     pub group: Option<String>,
+    /// Needs feature level 9, like the following field. The caller must be allowed to peek.
+    pub arguments: Option<ArgumentsPart>,
+    /// The jobs come with their arguments, and the open ones with their progress.
+    pub with_arguments: bool,
     /// Only the jobs of this caller's queues match.
     pub caller: Principal,
 }
 
 impl JobSelection {
+    /// Whether it selects all jobs of the queues that it includes.
+    pub(super) fn is_whole_queues(&self) -> bool {
+        let whole = JobFilter {
+            project: self.filter.project.clone(),
+            queue: self.filter.queue.clone(),
+            ..JobFilter::default()
+        };
+        self.filter == whole && !self.is_search()
+    }
+
+    /// Whether the gateway drops some of a partition's jobs, beside those of forbidden queues.
+    fn is_search(&self) -> bool {
+        self.error.is_some() || self.group.is_some() || self.arguments.is_some()
+    }
+
+    fn reads_arguments(&self) -> bool {
+        self.with_arguments || self.arguments.is_some()
+    }
+
+    fn job_bytes(&self) -> u64 {
+        LISTED_JOB_BYTES + if self.reads_arguments() { VALUE_BYTES } else { 0 }
+    }
+
+    /// It does not look at the arguments.
     fn matches(&self, job: &JobView) -> bool {
         // A job that has succeeded shows no error.
         let error = job
@@ -46,11 +95,6 @@ impl JobSelection {
     }
 }
 
-/// Reserves the memory for [`Messages::scan_selected`].
-pub(super) async fn reserve_scan() -> Result<Grant, RequestError> {
-    budget::reserve(LISTED_JOB_BYTES * SCAN_JOBS_MIN..=LISTED_JOB_BYTES * SCAN_JOBS_MAX).await
-}
-
 impl Messages {
     /// Like [`Self::jobs`], with the whole filter.
     #[doc(hidden)]
@@ -60,21 +104,29 @@ impl Messages {
         page: &'a PageRequest,
     ) -> Response<'a, Page<JobStatus>> {
         Box::pin(async move {
-            if selection.error.is_none() && selection.group.is_none() {
+            if !selection.is_search() && !selection.with_arguments {
                 let mut page = self.jobs(selection.filter.clone(), page).await?;
                 page.items.retain(|status| selection.matches(&status.job));
                 return Ok(page);
             }
-            resume(&mut selection.filter, page.cursor.as_deref())?;
+            let cursor: Option<String> = validate::page(page).map_err(failed)?;
+            resume(&mut selection.filter, cursor.as_deref())?;
             self.router
                 .require_level(FeatureLevel::RELEASE_0_5, "listing jobs")
                 .await?;
-            let (grant, limit, mut found) = (reserve_scan().await?, page.limit as usize, Vec::new());
+            let (limit, mut found) = (page.limit as usize, Vec::new());
+            let jobs_max = if selection.is_search() {
+                SCAN_JOBS_MAX
+            } else {
+                page.limit.into()
+            };
+            let grant = self.reserve_jobs(&selection, jobs_max).await?;
             for _ in 0..PAGE_SCANS_MAX {
                 let (jobs, end) = self.scan_selected(&selection, false, &grant).await?;
                 found.extend(jobs);
                 selection.filter.before = end;
-                if end.is_none() || found.len() >= limit {
+                let bytes: u64 = found.iter().map(|(_, job)| job.bytes()).sum();
+                if end.is_none() || found.len() >= limit || bytes > grant.bytes() / 2 {
                     break;
                 }
             }
@@ -89,6 +141,24 @@ impl Messages {
         })
     }
 
+    /// Checks the feature level that the arguments need, and reserves the memory for
+    /// [`Self::scan_selected`].
+    pub(super) async fn reserve_scan(&self, selection: &JobSelection) -> Result<Grant, RequestError> {
+        self.reserve_jobs(selection, SCAN_JOBS_MAX).await
+    }
+
+    async fn reserve_jobs(&self, selection: &JobSelection, jobs_max: u64) -> Result<Grant, RequestError> {
+        if selection.reads_arguments() {
+            let what = "finding or listing jobs with their arguments";
+            self.router.require_level(FeatureLevel::RELEASE_0_9, what).await?;
+        }
+        let (bytes, jobs_max) = (
+            selection.job_bytes(),
+            jobs_max.clamp(SCAN_JOBS_MIN, SCAN_JOBS_MAX),
+        );
+        budget::reserve(bytes * SCAN_JOBS_MIN..=bytes * jobs_max).await
+    }
+
     /// The matches among the next jobs that `grant` has room for.
     pub(super) async fn scan_selected(
         &self,
@@ -96,17 +166,117 @@ impl Messages {
         only_open: bool,
         grant: &Grant,
     ) -> Result<Listed<JobStatus>, RequestError> {
-        let limit = usize::try_from(grant.bytes() / LISTED_JOB_BYTES).expect("at most SCAN_JOBS_MAX");
+        let limit = usize::try_from(grant.bytes() / selection.job_bytes()).expect("at most SCAN_JOBS_MAX");
+        let scan = Scan {
+            only_open,
+            with_arguments: selection.reads_arguments(),
+        };
         let filter = JobFilter {
             group: selection.group.clone(),
             ..selection.filter.clone()
         };
-        let (jobs, end) = self.scan_jobs(&filter, only_open, limit).await?;
-        let jobs = jobs.into_iter().map(|(key, job)| (key, JobStatus::from(job)));
-        Ok((
-            jobs.filter(|(_, status)| selection.matches(&status.job))
-                .collect(),
-            end,
-        ))
+        let (jobs, end) = self.scan_jobs(&filter, scan, limit).await?;
+        let mut found = Vec::new();
+        for (key, job) in jobs {
+            let mut status = JobStatus::from(job);
+            if selection.matches(&status.job) && self.match_arguments(selection, &mut status)? {
+                found.push((key, status));
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok((found, end))
+    }
+
+    /// Decrypts the job's values, and leaves it those that the selection asks for. Without their key, a
+    /// listing shows the job without them, but a search fails rather than miss it.
+    fn match_arguments(
+        &self,
+        selection: &JobSelection,
+        status: &mut JobStatus,
+    ) -> Result<bool, RequestError> {
+        let open = |mut value| self.keyring.open_body(&mut value).map(|()| value);
+        let (frame, progress) = (status.arguments.take().map(open), status.progress.take());
+        let frame = match frame.transpose() {
+            Err(error) if selection.arguments.is_some() => return Err(error),
+            frame => frame.unwrap_or_default(),
+        };
+        let arguments = frame
+            .as_ref()
+            .and_then(log::decode)
+            .map(|(arguments, _)| arguments);
+        let is_truncated = status.job.record.spec().is_some_and(|spec| spec.is_truncated);
+        let has = |part: &ArgumentsPart| {
+            arguments
+                .as_ref()
+                .is_some_and(|all| part.is_in(all, is_truncated))
+        };
+        let is_match = selection.arguments.as_ref().is_none_or(has);
+        if selection.with_arguments {
+            (status.arguments, status.progress) = (arguments, progress.and_then(|it| open(it).ok()));
+        }
+        Ok(is_match)
+    }
+}
+
+/// A listing with the frames of the arguments, and the progress of open jobs. Needs feature level 9.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListWithArguments {
+    pub(super) list: ListJobs,
+    pub(super) group: Option<String>,
+    pub(super) only_open: bool,
+}
+
+impl AtLeader for ListWithArguments {
+    const WRITES: bool = false;
+    type Answer = Listed<FullJob>;
+
+    async fn run(mut self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let only_arguments = |status: JobStatus| JobStatus {
+            arguments: status.arguments,
+            ..JobStatus::without_values(status.job)
+        };
+        self.list.0.group = self.group;
+        let (listed, end) = self.list.list(replicas, group, self.only_open, only_arguments).await?;
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        let (mut jobs, mut keys, mut unread) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, job) in listed {
+            let mut status = JobStatus::from(job);
+            if status.arguments.is_some() || status.job.record.details.is_none() {
+                jobs.push((key, status.into()));
+                continue;
+            }
+            let record = &mut status.job.record;
+            (record.result, record.progress) = (None, record.progress.filter(|_| record.end.is_none()));
+            keys.push(key);
+            unread.push(status.job);
+        }
+        match leader.with_values(unread.clone(), u64::MAX, true).await {
+            // A frame was replaced meanwhile. That happens to some of many running jobs at any time, so each
+            // job is read again by itself.
+            Err(error) if error.is(ErrorCode::Retry) => {
+                for (key, job) in keys.into_iter().zip(unread) {
+                    let status = leader.reread(job).await?;
+                    jobs.extend(status.map(|status| (key, status.into())));
+                }
+            }
+            read => jobs.extend(keys.into_iter().zip(read?.into_iter().map(Into::into))),
+        }
+        jobs.sort_unstable_by_key(|(key, _)| std::cmp::Reverse(*key));
+        Ok((jobs, end))
+    }
+}
+
+impl Leader<'_> {
+    /// The job as it was listed, with its present values. `None` if it has been deleted.
+    async fn reread(&self, job: JobView) -> Result<Option<JobStatus>, RequestError> {
+        let present = match self.with_values(vec![job.clone()], u64::MAX, true).await {
+            Err(error) if error.is(ErrorCode::Retry) => self.read_latest_job(job.id, false).await?,
+            read => read?.pop(),
+        };
+        Ok(present.map(|present| JobStatus {
+            arguments: present.arguments,
+            progress: present.progress.filter(|_| job.record.end.is_none()),
+            ..JobStatus::without_values(job)
+        }))
     }
 }

@@ -197,6 +197,18 @@ impl Store {
         }
     }
 
+    /// When the counts in a queue's cells of a window begin, which is the divisor of their rates.
+    pub(crate) fn observed_since(&self, queue: QueueId, window: Window, now: WallTime) -> WallTime {
+        let evicted = self.evicted.get(&queue).copied().unwrap_or_default();
+        // A cell may be older than the time for which this node has everybody's counts.
+        let cells = self.of(queue).filter(|(key, _)| key.window == window);
+        let starts = cells.map(|(key, _)| key.start.max(key.process.started));
+        let first_period = (window.start(now).0 / window.period_us() + 1) * window.period_us();
+        starts
+            .fold(self.coverage.since.max(evicted), WallTime::min)
+            .max(WallTime(first_period))
+    }
+
     /// The gaps in a queue's counts between two times.
     pub(crate) fn gaps(&self, queue: QueueId, from: WallTime, to: WallTime) -> Vec<Gap> {
         let evicted = self.evicted.get(&queue).copied().unwrap_or_default();

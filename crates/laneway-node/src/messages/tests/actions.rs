@@ -54,6 +54,8 @@ async fn changes_that_outlast_their_leader_are_counted() {
             filter: JobFilter::default(),
             error: None,
             group: None,
+            arguments: None,
+            with_arguments: false,
             caller: Principal::anonymous(),
         };
         let jobs = api.match_jobs(selection, Some(action), None).await.unwrap();

@@ -1,8 +1,9 @@
-//! `laneway ctl job list` and `laneway ctl job names`
+//! `laneway ctl job list`, `laneway ctl job count --by-state` and `laneway ctl job names`
 
 use anyhow::Result;
 use clap::Args;
-use laneway_client::wire::workflows::{JobNames, JobPage, JobState, Percentiles};
+use clap::builder::NonEmptyStringValueParser;
+use laneway_client::wire::workflows::{JobNames, JobPage, JobState, JobStates, Percentiles};
 use laneway_client::{Client, JobQuery};
 
 use super::holds::Holds;
@@ -25,6 +26,9 @@ pub(crate) struct FilterArgs {
     /// Only those whose error contains this text, in any case.
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
+    /// Only those whose arguments contain this JSON object or array, such as '{"order": 17}'.
+    #[arg(long, value_name = "JSON", value_parser = NonEmptyStringValueParser::new())]
+    arguments: Option<String>,
     /// Only those that are waiting (for a time, a retry or a step), ready (due, also if paused), running,
     /// succeeded, failed, cancelled or skipped.
     #[arg(long)]
@@ -43,6 +47,7 @@ impl FilterArgs {
         (query.queue, query.name, query.state) = (self.queue.clone(), self.name.clone(), self.state);
         (query.group, query.error) = (self.group.clone(), self.error.clone());
         (query.since, query.until) = (self.since.clone(), self.until.clone());
+        query.arguments.clone_from(&self.arguments);
         query
     }
 }
@@ -87,6 +92,37 @@ fn job_table(page: &JobPage, holds: &Holds) -> String {
         ]);
     }
     table.to_string() + &more(page.next_cursor.as_deref())
+}
+
+pub(super) async fn states(filter: &FilterArgs, client: &Client, json: bool) -> Result<String> {
+    let (mut query, mut sum) = (filter.query(), JobStates::default());
+    loop {
+        let mut batch = client.count_job_states(&query).await?;
+        for ((_, sum), (_, count)) in by_state(&mut sum).into_iter().zip(by_state(&mut batch)) {
+            *sum += *count;
+        }
+        query.cursor = batch.next_cursor;
+        if query.cursor.is_none() {
+            break;
+        }
+    }
+    let mut table = Table::new(["STATE", "JOBS"]);
+    for (state, count) in by_state(&mut sum) {
+        table.row([state.to_owned(), count.to_string()]);
+    }
+    shown(json, &sum, |_| table.to_string())
+}
+
+fn by_state(counts: &mut JobStates) -> [(&'static str, &mut u64); 7] {
+    [
+        ("waiting", &mut counts.waiting),
+        ("ready", &mut counts.ready),
+        ("running", &mut counts.running),
+        ("succeeded", &mut counts.succeeded),
+        ("failed", &mut counts.failed),
+        ("cancelled", &mut counts.cancelled),
+        ("skipped", &mut counts.skipped),
+    ]
 }
 
 pub(super) async fn names(client: &Client, queue: &str, day: bool, json: bool) -> Result<String> {

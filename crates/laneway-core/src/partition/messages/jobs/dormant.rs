@@ -58,8 +58,14 @@ impl Engine<'_> {
             return self.edit_record(id, edit);
         };
         let mut record = self.tables.dormant_record(place);
+        let old_end = record.end;
         edit(&mut record);
         if record.fits_pack() {
+            let queue = (record.queue, &*record.project, &*record.queue_name);
+            for (end, exists) in [(record.end, true), (old_end, false)] {
+                let counters = &mut self.tables.index.jobs.counters;
+                counters.adjust(queue, end.map(|(_, end)| end), 1, exists);
+            }
             self.edit_pack(place.number, |pack| pack.replace(place.at, &record));
         } else {
             self.edit_record(id, |woken| *woken = record);

@@ -3,6 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::counts::JobCounters;
 use super::dormant::index::DormantIndex;
 use super::record_packs::RecordPackIndex;
 use super::tags::TagIndex;
@@ -30,6 +31,7 @@ pub(crate) struct JobIndex {
     pub(super) expiring_packs: BTreeSet<(WallTime, u32)>,
     pub(super) record_packs: RecordPackIndex,
     pub(super) dormant: DormantIndex,
+    pub(super) counters: JobCounters,
     /// The size of all values and packs.
     pub(super) value_bytes: u64,
     /// What the records and their values count towards each project's quota.
@@ -111,6 +113,9 @@ impl JobIndex {
             self.value_bytes -= bytes;
         }
         self.count_stored(&record.project, record.stored_bytes(), exists);
+        let queue = (record.queue, &*record.project, &*record.queue_name);
+        self.counters
+            .adjust(queue, record.end.map(|(_, end)| end), 1, exists);
     }
 
     pub(super) fn set_pack(&mut self, number: u32, pack: &JobPack, exists: bool) {
@@ -139,6 +144,8 @@ impl JobIndex {
             self.value_bytes -= bytes;
         }
         self.count_stored(&pack.project, bytes + jobs * PACKED_JOB_BYTES, exists);
+        let queue = (pack.queue, &*pack.project, &*pack.queue_name);
+        self.counters.adjust(queue, Some(pack.end), jobs, exists);
     }
 
     pub(crate) fn count_stored(&mut self, project: &str, bytes: u64, exists: bool) {

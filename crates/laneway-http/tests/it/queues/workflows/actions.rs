@@ -48,12 +48,12 @@ async fn batches(broker: &Broker, method: &str, target: &str) -> (u64, u64, Valu
     }
 }
 
-async fn count(broker: &Broker, filter: &str) -> u64 {
+pub(super) async fn count(broker: &Broker, filter: &str) -> u64 {
     batches(broker, "GET", &format!("/v1/job-count?{filter}")).await.0
 }
 
 /// Returns how many jobs it changed, which a dry run must have predicted.
-async fn act(broker: &Broker, request: &str) -> u64 {
+pub(super) async fn act(broker: &Broker, request: &str) -> u64 {
     let target = format!("/v1/job-actions/{request}");
     let (predicted, done, _) = batches(broker, "POST", &format!("{target}&dryRun=true")).await;
     assert_eq!(done, 0);
@@ -180,6 +180,8 @@ async fn job_that_changes_after_the_listing_is_left_alone() {
             },
             error: None,
             group: None,
+            arguments: None,
+            with_arguments: false,
             caller: Principal::anonymous(),
         };
         let listed = messages

@@ -313,3 +313,29 @@ async fn before_the_upgrade_is_finalized_the_old_figures_remain() {
         broker.get(&format!("/v1/{target}")).await.expect(409);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn rates_use_the_time_that_was_observed_and_a_new_cluster_misses_nothing() {
+    let cluster = TestCluster::start_of(1, |_| ()).await;
+    let broker = &Broker::serve(cluster.node(0)).await;
+    assert_eq!(read(broker, "/v1/overview?window=day").await["gaps"], Value::Null);
+    create(broker, json!({"name": "q"})).await;
+    advance(20_000).await;
+    for window in ["hour", "day"] {
+        let names = get(broker, &format!("/q/job-names?window={window}")).await;
+        assert!(
+            (20..=21).contains(&names["observedSeconds"].as_u64().unwrap()),
+            "{names}"
+        );
+        for route in ["overview?", "overview/history?queue=q&", "queues/q/job-names?"] {
+            let figures = read(broker, &format!("/v1/{route}window={window}")).await;
+            assert_eq!(figures["gaps"], Value::Null, "{route}{window}");
+        }
+    }
+    cluster.clock.skip(7_200);
+    let observed = get(broker, "/q/job-names").await["observedSeconds"].take();
+    assert!(
+        (3_300..=3_600).contains(&observed.as_u64().unwrap()),
+        "{observed}"
+    );
+}

@@ -49,23 +49,25 @@ impl Leader<'_> {
         found.await?.transpose()
     }
 
-    /// Jobs without their values.
+    /// What `keep` leaves of the matching jobs.
     pub(crate) async fn list_packed(
         &self,
         scan: PackScan,
         filter: JobFilter,
+        keep: fn(JobStatus) -> JobStatus,
     ) -> Result<Listed<FullJob>, RequestError> {
         let decode = move |entry: &PackEntry<'_>| {
             if !entry.kind.is_job() {
                 return Ok(None);
             }
-            let job = decode_job(entry)?.job;
+            let status = decode_job(entry)?;
+            let job = &status.job;
             let is_wanted = |wanted: &Option<String>, text| wanted.is_none() || wanted.as_deref() == text;
             let matches = is_wanted(&filter.queue, Some(&job.record.queue_name))
                 && is_wanted(&filter.name, Some(job.record.name()))
                 && is_wanted(&filter.group, job.group())
                 && filter.state.is_none_or(|state| state == job.state);
-            Ok(matches.then(|| JobStatus::without_values(job).into()))
+            Ok(matches.then(|| keep(status).into()))
         };
         self.with_packs(move |read| scan.list(read, decode)).await
     }

@@ -122,7 +122,7 @@ impl Leader<'_> {
     async fn add_jobs(&self, mut writer: PackWriter, sources: Sources) -> Result<PackWriter, RequestError> {
         let Sources { records, packed, .. } = sources;
         let wanted: BTreeSet<JobId> = packed.iter().map(|(id, _)| *id).collect();
-        let unpacked = self.unpack(packed, true).await?;
+        let unpacked = self.unpack(packed, |all| all).await?;
         if !unpacked.keys().eq(&wanted) {
             return Err(super::moved());
         }

@@ -83,6 +83,8 @@ async fn cancel(client: &mut Client, queue: &str, tenant: &str) -> Checked<u64> 
         },
         error: None,
         group: Some(tenant.to_owned()),
+        arguments: None,
+        with_arguments: false,
         caller: Principal::anonymous(),
     };
     let cancelled = client.ask(async move |api| {

@@ -1,0 +1,177 @@
+//! Finding jobs by their arguments, and counting them by state.
+
+use laneway_node::FeatureLevel;
+use laneway_node::internal::test_util::advance;
+
+use super::actions::{act, count};
+use super::*;
+
+const ORDER_17: &str = "arguments=%7B%22order%22:17%7D";
+const STATES: [&str; 7] = [
+    "waiting",
+    "ready",
+    "running",
+    "succeeded",
+    "failed",
+    "cancelled",
+    "skipped",
+];
+
+fn orders(numbers: impl IntoIterator<Item = u64>) -> Value {
+    let job = |order| json!({"body": json!({"order": order, "note": "secret"}).to_string(), "keep": "1h"});
+    numbers.into_iter().map(job).collect()
+}
+
+/// Checks the counts against a scan of each state. Returns them, and the number of batches.
+async fn by_state(broker: &Broker, filter: &str) -> ([u64; 7], u32) {
+    let (mut sums, mut batches, mut cursor) = ([0; 7], 0, Some(String::new()));
+    while let Some(at) = cursor {
+        let batch = read(broker, &format!("/v1/job-states?{filter}&cursor={at}")).await;
+        for (sum, state) in sums.iter_mut().zip(STATES) {
+            *sum += batch[state].as_u64().unwrap();
+        }
+        batches += 1;
+        cursor = batch["nextCursor"].as_str().map(str::to_owned);
+    }
+    for (sum, state) in sums.into_iter().zip(STATES) {
+        assert_eq!(
+            sum,
+            count(broker, &format!("{filter}&state={state}")).await,
+            "{state}"
+        );
+    }
+    (sums, batches)
+}
+
+#[tokio::test(start_paused = true)]
+async fn arguments_find_open_and_packed_jobs_and_limit_an_action() {
+    let (_leader, others) = Broker::start_spread::<4>().await;
+    let broker = &others[0];
+    create(broker, json!({"name": "q", "fairGroups": true})).await;
+    // The jobs of one tenant share a slot, so they fill a pack.
+    let mut finished = orders(0..100);
+    for job in finished.as_array_mut().unwrap() {
+        job["groupId"] = json!("g");
+    }
+    send(broker, "q", finished).await;
+    for _ in 0..100 {
+        end(broker, "q", "ack", &json!("result")).await;
+    }
+    advance(30_000).await;
+    let long = format!(r#"{{"order":17,"text":"{}","late":1}}"#, "x".repeat(5_000));
+    send(broker, "q", json!([{"body": long, "keep": "1h"}])).await;
+    let receipt = next(broker, "q").await["receipt"].take();
+    let log = json!({"lines": [{"atMs": 1, "text": "line"}]});
+    let renewal = json!([{"receipt": receipt, "visibilityTimeout": 600, "progress": 0.5, "log": log}]);
+    settle(broker, "q/visibility", renewal).await;
+    send(broker, "q", orders([17, 170])).await;
+
+    let jobs = read(broker, &format!("/v1/jobs?{ORDER_17}&withArguments=true")).await["jobs"].take();
+    let of_state = |state: &str| {
+        jobs.as_array()
+            .unwrap()
+            .iter()
+            .find(|job| job["state"] == state)
+            .unwrap()
+    };
+    let (running, packed) = (of_state("running"), of_state("succeeded"));
+    assert_eq!(
+        json!([running["arguments"], running["progress"], running["log"]]),
+        json!([long[..4096], 0.5, null])
+    );
+    assert!(packed["arguments"].as_str().unwrap().contains(r#""order":17"#) && packed["result"].is_null());
+    let bare = read(broker, &format!("/v1/jobs?{ORDER_17}")).await;
+    assert_eq!(column(&bare["jobs"], "/arguments"), json!([null, null, null]));
+    assert_eq!(count(broker, "arguments=%7B%22late%22:1%7D").await, 0);
+
+    assert_eq!(by_state(broker, ORDER_17).await.0, [0, 1, 1, 1, 0, 0, 0]);
+    assert_eq!(act(broker, &format!("cancel?{ORDER_17}")).await, 2);
+    assert_eq!(by_state(broker, "queue=q").await, ([0, 1, 0, 100, 0, 2, 0], 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn counters_need_one_request_unless_a_queue_has_plain_messages() {
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    for _ in 0..12 {
+        send(broker, "q", orders(0..100)).await;
+    }
+    send(broker, "q", json!([{"body": "a", "keep": "1h", "delay": 3600}])).await;
+    end(broker, "q", "dead-letter", &Value::Null).await;
+    next(broker, "q").await;
+    let only_dead = "/v1/jobs?state=failed";
+    broker.until(only_dead, |page| page["jobs"][0].is_object()).await;
+    let expected = [1, 1_198, 1, 0, 1, 0, 0];
+    assert_eq!(by_state(broker, "").await, (expected, 1));
+    assert_eq!(by_state(broker, "queue=other").await, ([0; 7], 1));
+    send(broker, "q", json!([{"body": "plain"}])).await;
+    assert_eq!(by_state(broker, "").await, (expected, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn filter_that_cannot_be_applied_is_refused() {
+    let old = &Broker::start_at(FeatureLevel::RELEASE_0_8).await;
+    create(old, json!({"name": "q"})).await;
+    send(old, "q", orders([17, 18])).await;
+    for route in ["jobs", "job-count", "job-states"] {
+        old.get(&format!("/v1/{route}?{ORDER_17}")).await.expect(409);
+    }
+    old.get("/v1/jobs?withArguments=true").await.expect(409);
+    for (filter, status) in [(ORDER_17, 409), ("arguments=", 400), ("arguments=%7B%7D", 400)] {
+        let target = format!("/v1/job-actions/cancel?{filter}");
+        old.request("POST", &target, "").await.expect(status);
+    }
+    assert_eq!(by_state(old, "").await.0, [0, 2, 0, 0, 0, 0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn arguments_reach_only_those_who_may_peek_at_their_queue() {
+    let (broker, node) = &Broker::start_with_api_keys().await;
+    let ask = async |key: &str, method: &str, target: &str, body: Value| {
+        let mut client = broker.client().await;
+        client
+            .send_with(method, &format!("/v1/{target}"), key, &body.to_string())
+            .await;
+        client.answer(method).await
+    };
+    let owner = &key(node, "shop", "admin", None).await;
+    ask(owner, "POST", "queues", json!({"name": "q"})).await;
+    ask(
+        owner,
+        "POST",
+        "queues/q/messages",
+        json!({"messages": orders([17])}),
+    )
+    .await;
+    let filter = "%61rguments=%7B%22note%22:%22secret%22%7D";
+    for (project, role, pattern, status, found) in [
+        ("shop", "producer", None, 403, false),
+        ("shop", "consumer", None, 403, false),
+        ("shop", "operator", Some("x*"), 200, false),
+        ("other", "operator", None, 200, false),
+        ("shop", "read-only", None, 200, true),
+    ] {
+        let key = key(node, project, role, pattern).await;
+        for (target, evidence) in [
+            ("jobs?withArguments=true".to_owned(), "secret"),
+            (format!("job-count?{filter}"), r#""matched":1"#),
+            (format!("job-states?{filter}"), r#""ready":1"#),
+            ("job-states".to_owned(), r#""ready":1"#),
+        ] {
+            let response = ask(&key, "GET", &target, json!({})).await.expect(status);
+            assert_eq!(response.body.contains(evidence), found, "{role} {target}");
+        }
+    }
+    ask(owner, "GET", &format!("jobs?{filter}"), json!({}))
+        .await
+        .expect(200);
+    let cancelled = ask(owner, "POST", &format!("job-actions/cancel?{filter}"), json!({})).await;
+    assert_eq!(cancelled.json()["done"], 1);
+    let trail = ask(owner, "GET", "audit", json!({})).await.body;
+    assert!(
+        trail.contains("cancel?arguments=* changed 1")
+            && trail.contains("search in the arguments")
+            && !trail.contains("secret"),
+        "{trail}"
+    );
+}
