@@ -73,9 +73,35 @@ export async function longJobs(cluster, tab) {
     await tab.sees(`found ${MARKUP}`, '[data-key=log]');
   });
 
-  await tab.scenario("a job's page ends with the job", async () => {
-    await cluster.api(`${PATH}/ack`, { receipts: [{ receipt, result: 'answered' }] });
+  /** @type {(receipt: string, at: number, entries: object) => Promise<void>} */
+  const append = async (receipt, at, entries) => assert.ok((await cluster.api(`${PATH}/append`, { receipts: [{ receipt, at, ...entries }] })).results[0].ok);
+  const values = (/** @type {unknown[]} */ ...all) => ({ output: all.map((value) => ({ value })) });
+  const shows = (/** @type {string} */ text) => until(async () => (await page.locator('#output').textContent()) === text);
+
+  await tab.scenario("a job's page shows its output as text, and lists its memos", async () => {
+    await append(receipt, 0, values('Zoë ', MARKUP, '\u202e\n', { tool: 'search' }));
+    await append(receipt, 0, { memos: [{ key: `search ${MARKUP}`, value: [1, 2] }] });
+    await shows(`Zoë ${MARKUP}\\u{202e}\n{"tool":"search"}\n`);
+    for (const text of [`search ${MARKUP}`, /^1$/, '5 B', /ago|now/]) await tab.sees(text, '[data-key=memos] tbody');
+    await tab.audit('running-job');
+  });
+
+  await tab.scenario("a job's page follows it through a retry and a lost connection, and ends with it", async () => {
+    await cluster.api(`${PATH}/nack`, { receipts: [{ receipt, delay: 0, error: 'overloaded' }] });
+    await tab.sees('It waits for a worker', '.timeline');
+    const second = await receive();
+    await tab.sees('Attempt 2 is running', '.timeline');
+    await append(second, 4, values('Once'));
+    await shows('Once');
+    const resumed = page.waitForRequest(/events\?after=/);
+    await page.evaluate('window.stop()');
+    await append(second, 5, values(' again'));
+    await resumed;
+    await cluster.api(`${PATH}/ack`, { receipts: [{ receipt: second, result: 'answered' }] });
     await tab.sees('answered', '[data-key=Result]');
+    await shows('Once again');
+    await page.reload();
+    await shows('Once again');
     assert.equal(await page.locator('#injected, [onerror]').count(), 0);
   });
 

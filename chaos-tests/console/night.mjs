@@ -124,7 +124,8 @@ export async function night(cluster, tab) {
   });
   await tab.audit('job-log');
 
-  // This node serves the console. A job's page does not poll, so the browser sees no failed request.
+  // This node serves the console. The page of a job that has ended makes no request that could fail.
+  await tab.open(`job?id=${receipt}`);
   const restartedAt = Date.now();
   await cluster.restart(0);
   // A node is ready before it has copied its peers' samples.

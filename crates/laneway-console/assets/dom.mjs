@@ -13,6 +13,7 @@ export function all(selector, type, parent = document) {
 
 /**
  * Gives `current` the children of `next`. Matching nodes are kept, and with them focus, typed text and selections.
+ * An element with `data-scripted` keeps its own children.
  * @param {Node} current
  * @param {Node} next
  */
@@ -52,6 +53,6 @@ function update(node, wanted) {
     if (node.getAttribute(name) !== value) node.setAttribute(name, value);
   }
   if (node instanceof HTMLTemplateElement && wanted instanceof HTMLTemplateElement) node.content.replaceChildren(wanted.content);
-  else patch(node, wanted);
+  else if (!node.hasAttribute('data-scripted')) patch(node, wanted);
   return node;
 }

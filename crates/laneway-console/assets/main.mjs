@@ -3,6 +3,7 @@
 import { dialog, selectedIds, start } from './actions.mjs';
 import { showCounts } from './counts.mjs';
 import { all } from './dom.mjs';
+import { followJob } from './events.mjs';
 import { focusContent, navigate, refresh } from './navigation.mjs';
 import { setToken } from './session.mjs';
 
@@ -105,7 +106,7 @@ document.addEventListener('keydown', (event) => {
   previousKey = event.key;
 });
 
-for (const show of [showSelection, showCounts]) document.addEventListener('viewshown', show);
+for (const show of [showSelection, showCounts, followJob]) document.addEventListener('viewshown', show);
 addEventListener('popstate', () => {
   dialog.close();
   refresh();

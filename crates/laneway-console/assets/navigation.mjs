@@ -4,6 +4,7 @@ import { all, patch } from './dom.mjs';
 import { hasToken, messageOf, request } from './session.mjs';
 
 const RETRY_MS = 2000;
+const UPDATE_MS = 250;
 const TIMEOUT_MS = 20_000;
 
 const root = document.documentElement;
@@ -14,6 +15,8 @@ let loading = new AbortController();
 let timer = 0;
 let shownUrl = '';
 let previousLoadMs = 0;
+let isLoading = false;
+let isOutdated = false;
 
 /** @param {string} url */
 function projectOf(url) {
@@ -48,7 +51,14 @@ export function refresh() {
   return load();
 }
 
+/** Loads the view soon, because what it shows has changed. A load in progress is finished first. */
+export function update() {
+  if (!isLoading && !isOutdated) poll(UPDATE_MS);
+  isOutdated = true;
+}
+
 async function load() {
+  [isLoading, isOutdated] = [true, false];
   clearTimeout(timer);
   loading.abort();
   loading = new AbortController();
@@ -68,6 +78,8 @@ async function load() {
     offline.hidden = false;
   }
   app.ariaBusy = 'false';
+  isLoading = false;
+  if (isOutdated) intervalMs = UPDATE_MS;
   // A view that is slow twice in a row is polled less often, so that watching adds little load.
   const loadMs = performance.now() - started;
   if (intervalMs) poll(Math.max(intervalMs, Math.min(4 * loadMs, 4 * previousLoadMs, 10 * intervalMs)));
@@ -81,6 +93,7 @@ export function isWatched() {
 
 /** @param {number} delayMs */
 function poll(delayMs) {
+  clearTimeout(timer);
   timer = window.setTimeout(() => (isWatched() ? load() : poll(250)), delayMs);
 }
 

@@ -12,7 +12,7 @@ export function hasToken() {
 }
 
 /**
- * Fetches with the token, and throws the server's message if the request fails.
+ * Fetches with the token, and throws the server's message if the request fails. The error's `cause` is then the status.
  * @param {string} url
  * @param {string} project The project to work in; the empty string means the user's own.
  * @param {RequestInit} options
@@ -26,7 +26,7 @@ export async function request(url, project, options) {
   });
   if (response.ok) return response;
   const { error } = await response.json().catch(() => ({}));
-  throw new Error(error?.message ?? error ?? `HTTP ${response.status}`);
+  throw new Error(error?.message ?? error ?? `HTTP ${response.status}`, { cause: response.status });
 }
 
 /** @param {unknown} error */

@@ -1,5 +1,6 @@
 //! `laneway dev --demo`: a small shop whose producers and workers use the public API, and sometimes fail.
 
+mod agent;
 mod tenants;
 
 use std::hash::{BuildHasher, RandomState};
@@ -15,6 +16,7 @@ use laneway_client::{Ack, Client, ClientError, Pop, Push, Start};
 use serde_json::{Value, from_value, json};
 use tokio::time::sleep;
 
+use self::agent::AGENTS;
 use self::tenants::EXPORTS;
 
 const ORDERS: &str = "demo-orders";
@@ -49,6 +51,8 @@ enum Role {
     Reader(&'static str),
     /// Sends and runs the jobs of several tenants.
     Exporter,
+    /// Sends and runs jobs that store memos and emit text.
+    Agent,
 }
 
 /// Runs until the runtime stops.
@@ -64,7 +68,7 @@ pub(super) async fn run(nodes: Vec<SocketAddr>) {
         }
     }
     super::say(format_args!(
-        "demo: producers and workers are running on {ORDERS}, {THUMBNAILS}, {EMAILS}, the throttled {LABELS} and the tenants of {EXPORTS}, with the topic {SHIPMENTS} and the schedule {DIGEST}"
+        "demo: producers and workers are running on {ORDERS}, {THUMBNAILS}, {EMAILS}, the throttled {LABELS}, {AGENTS} and the tenants of {EXPORTS}, with the topic {SHIPMENTS} and the schedule {DIGEST}"
     ));
     for role in [
         Role::Shop,
@@ -77,6 +81,7 @@ pub(super) async fn run(nodes: Vec<SocketAddr>) {
         Role::Reader(LABELS),
         Role::Reader(REPORTS),
         Role::Exporter,
+        Role::Agent,
     ] {
         tokio::spawn(role.play(clients.clone()));
     }
@@ -107,6 +112,7 @@ async fn create_all(client: &Client) -> Result<()> {
         json!({"name": EMAILS, "redrive": redrive}),
         json!({"name": LABELS, "retention": 3600, "limits": {"rate": {"count": 2, "per": 1}}}),
         json!({"name": REPORTS, "retention": 3600}),
+        json!({"name": AGENTS, "retention": 3600}),
     ] {
         unless_changed(client.declare_message_queue(&from_value(queue)?).await)?;
     }
@@ -160,6 +166,7 @@ impl Role {
                 Self::Warehouse => (ship(client, round).await, 30_000),
                 Self::Reader(queue) => (consume(client, queue).await, 50),
                 Self::Exporter => (Box::pin(tenants::run(clients.clone())).await, 0),
+                Self::Agent => (Box::pin(agent::work(client, round)).await, 200),
             };
             match result {
                 Ok(()) => sleep(Duration::from_millis(pause_ms)).await,

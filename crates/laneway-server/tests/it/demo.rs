@@ -53,4 +53,8 @@ async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
         .map(|line| &line["attempt"])
         .collect();
     assert_eq!(attempts, [1, 1, 2, 2]);
+
+    let agents = http.until(200, "answer", "GET /v1/jobs?queue=demo-agents").await;
+    let memos = format!("GET /v1/jobs/{}/memos", agents["jobs"][0]["id"].as_str().unwrap());
+    http.until(200, "track the parcel", &memos).await;
 }
