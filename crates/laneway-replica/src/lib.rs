@@ -32,6 +32,8 @@ pub mod memory;
 pub mod metrics;
 mod open_error;
 pub mod options;
+#[doc(hidden)]
+pub mod pack_counts;
 pub mod partition;
 pub mod position;
 pub mod propagator;

@@ -111,7 +111,12 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     partition.until_serving().await?;
     let leader = Leader::new(&owner.replicas, partition)?;
     let applied = partition.applied_index.load(Ordering::Acquire);
-    let work = leader.query(Work::find).await?;
+    let stores = Arc::clone(&leader.stores);
+    let work = leader.query(move |tables, now| {
+        stores.pack_counts.lock().shrink(tables);
+        Work::find(tables, now)
+    });
+    let work = work.await?;
     owner.parked.lock().insert(partition.id, work.parked);
     owner.count_ends(partition);
     owner.drop_deleted(partition, &work.temporary);

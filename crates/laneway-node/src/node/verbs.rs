@@ -225,7 +225,7 @@ verbs! {
         190, level ANY: messages::subscriptions::status::ReadStatuses => messages,
         187, level 8: messages::jobs::list::ListOpenJobs => replicas,
         167, level 9: messages::jobs::select::ListWithArguments => replicas,
-        168, level 9: messages::jobs::states::CountJobs => replicas,
+        168, level 9: messages::jobs::packs::count::CountJobs => replicas,
         188, level 8: messages::jobs::store_logs::ReadLog => replicas,
         189, level 9: messages::jobs::running::ReadRunning => replicas,
         116, level 9: messages::jobs::lists::append::AppendEntries => replicas,

@@ -5,8 +5,9 @@ use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage, JobStates,
-    MatchedJobs, SendJobRequest, SendJobResponse, WakeRequest, Workflow, WorkflowPage, WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage,
+    JobStates, MatchedJobs, SendJobRequest, SendJobResponse, WakeRequest, Workflow, WorkflowPage,
+    WorkflowRequest,
 };
 
 const WAIT: Parameter = (

@@ -81,12 +81,20 @@ impl Messages {
     async fn ask_lists(&self, list: ListJobs, scan: Scan) -> Result<Vec<Listed<FullJob>>, RequestError> {
         let (group, only_open) = (list.0.group.clone(), scan.only_open);
         if scan.with_arguments {
-            let request = ListWithArguments { list, group, only_open };
+            let request = ListWithArguments {
+                list,
+                group,
+                only_open,
+            };
             Box::pin(self.router.ask_all(request)).await
         } else if let Some(group) = group
             && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
         {
-            let request = ListTenantJobs { list, group, only_open };
+            let request = ListTenantJobs {
+                list,
+                group,
+                only_open,
+            };
             Box::pin(self.router.ask_all(request)).await
         } else if only_open {
             Box::pin(self.router.ask_all(ListOpenJobs(list))).await

@@ -1,6 +1,7 @@
 //! Finished jobs on disk. The modules are about record packs, and this file about the packs of feature levels
 //! 5 to 8, whose frame lists the id and the encoded [`FullJob`] of each job.
 
+pub(crate) mod count;
 pub(crate) mod delete;
 mod read;
 mod store;

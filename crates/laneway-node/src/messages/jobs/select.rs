@@ -236,7 +236,10 @@ impl AtLeader for ListWithArguments {
             ..JobStatus::without_values(status.job)
         };
         self.list.0.group = self.group;
-        let (listed, end) = self.list.list(replicas, group, self.only_open, only_arguments).await?;
+        let (listed, end) = self
+            .list
+            .list(replicas, group, self.only_open, only_arguments)
+            .await?;
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         let (mut jobs, mut keys, mut unread) = (Vec::new(), Vec::new(), Vec::new());
         for (key, job) in listed {

@@ -1,18 +1,19 @@
-//! Counting jobs by state. The partitions' counters serve a filter that names at most a queue. Any other is
+//! Counting jobs by state. The partitions' counts serve a filter that names at most a queue. Any other is
 //! counted by scans, a batch at a time, and so are the open jobs of a queue that also has plain messages.
 
-use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobState, QueueJobCounts, StateCounts};
+use laneway_core::ids::Slot;
+use laneway_core::internal::jobs::{JobState, PackId, StateCounts};
 use laneway_raft::FeatureLevel;
-use laneway_replica::Replicas;
-use serde::{Deserialize, Serialize};
 
+use super::errors::failed;
 use super::list::{format_cursor, resume};
+use super::packs::delete as packs;
 use super::records::Response;
 use super::select::JobSelection;
-use crate::api::RequestError;
-use crate::messages::Messages;
-use crate::routing::AtLeader;
+use crate::messages::{Error, Messages};
+
+/// Precedes the cursor of a count that is among the record packs.
+const PACKS: &str = "packs.";
 
 /// Precedes the cursor of a count that has the finished jobs already.
 const OPEN: &str = "open.";
@@ -26,17 +27,32 @@ impl Messages {
         cursor: Option<&'a str>,
     ) -> Response<'a, (StateCounts, Option<String>)> {
         Box::pin(async move {
-            let after_open = cursor.and_then(|cursor| cursor.strip_prefix(OPEN));
-            resume(&mut selection.filter, after_open.or(cursor))?;
+            let after = |prefix| cursor.and_then(|cursor| cursor.strip_prefix(prefix));
+            let mut from = PackId::start_of(Slot(0));
+            if let Some(text) = after(PACKS).filter(|_| selection.is_whole_queues()) {
+                from = packs::parse_cursor(text).ok_or_else(|| failed(Error::invalid_cursor()))?;
+            } else {
+                resume(&mut selection.filter, after(OPEN).or(cursor))?;
+            }
             self.router
                 .require_level(FeatureLevel::RELEASE_0_8, "counting jobs")
                 .await?;
             let grant = self.reserve_scan(&selection).await?;
-            let (mut counts, mut only_open) = (StateCounts::default(), after_open.is_some());
+            let (mut counts, mut only_open) = (StateCounts::default(), after(OPEN).is_some());
             if selection.is_whole_queues() && self.router.has_level(FeatureLevel::RELEASE_0_9).await? {
-                (counts, only_open) = self.read_counters(&selection).await?;
+                let (queues, next) = self.count_queues(&selection.filter, from).await?;
+                for queue in queues {
+                    if selection.caller.can_access(&queue.queue_name) {
+                        counts
+                            .iter_mut()
+                            .zip(queue.jobs)
+                            .for_each(|(sum, jobs)| *sum += jobs);
+                        only_open |= queue.lacks_open;
+                    }
+                }
                 if !only_open {
-                    return Ok((counts, None));
+                    let next = next.map(|next| PACKS.to_owned() + &packs::format_cursor(next));
+                    return Ok((counts, next));
                 }
                 counts[..=JobState::Running as usize].fill(0);
             }
@@ -47,38 +63,5 @@ impl Messages {
             let prefix = if only_open { OPEN } else { "" };
             Ok((counts, end.map(|end| prefix.to_owned() + &format_cursor(end))))
         })
-    }
-}
-
-impl Messages {
-    /// Also returns whether the counts lack some open jobs.
-    async fn read_counters(&self, selection: &JobSelection) -> Result<(StateCounts, bool), RequestError> {
-        let request = CountJobs(selection.filter.project.clone(), selection.filter.queue.clone());
-        let (mut sum, mut lacks_open) = (StateCounts::default(), false);
-        for queue in self.router.ask_all(request).await?.into_iter().flatten() {
-            if selection.caller.can_access(&queue.queue_name) {
-                sum.iter_mut()
-                    .zip(queue.jobs)
-                    .for_each(|(sum, jobs)| *sum += jobs);
-                lacks_open |= queue.lacks_open;
-            }
-        }
-        Ok((sum, lacks_open))
-    }
-}
-
-/// Reads the counters of a project, or of one of its queues. Needs feature level 9.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct CountJobs(String, Option<String>);
-
-impl AtLeader for CountJobs {
-    const WRITES: bool = false;
-    type Answer = Vec<QueueJobCounts>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let partition = replicas.own_partition(group)?;
-        let counts = partition
-            .look_linear(move |running| running.machine.messages().count_jobs(&self.0, self.1.as_deref()));
-        counts.await
     }
 }

@@ -45,6 +45,17 @@ impl MessageTables {
         PackScan::new(query, limit, packs, now)
     }
 
+    /// The packs from `from` on that may have a match, in all slots.
+    pub fn packs_from(
+        &self,
+        query: &PackQuery,
+        from: PackId,
+        now: WallTime,
+    ) -> impl Iterator<Item = (PackId, &RecordPack)> {
+        let packs = self.record_packs.range(from..).map(|(id, pack)| (*id, &**pack));
+        packs.filter(move |(_, pack)| query.may_match(pack, now))
+    }
+
     /// The first pack of a slot from `from` on that may have a match.
     pub fn next_pack(&self, query: &PackQuery, from: PackId, now: WallTime) -> Option<PackView> {
         let mut packs = self.record_packs.range(from..=PackId::end_of(from.slot));
