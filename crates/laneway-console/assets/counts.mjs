@@ -6,6 +6,7 @@ import { messageOf, request } from './session.mjs';
 
 /** The pause before a count is repeated, as a multiple of the time that it took. */
 const REST_FACTOR = 10;
+const QUICK_BATCHES = 20;
 const TIMEOUT_MS = 20_000;
 
 /**
@@ -51,7 +52,7 @@ async function addBatches(count) {
   const url = new URL(`..${count.path}`, location.href);
   /** @type {Record<string, number>} */
   const totals = { all: 0 };
-  while (count === shown) {
+  for (let batches = 0; count === shown; batches++) {
     const started = performance.now();
     const batch = await (await request(url.href, count.project, { signal: AbortSignal.timeout(TIMEOUT_MS) })).json();
     for (const [state, jobs] of Object.entries(batch).filter(([, value]) => typeof value === 'number')) {
@@ -62,8 +63,8 @@ async function addBatches(count) {
     if (!batch.nextCursor) return;
     draw();
     url.searchParams.set('cursor', batch.nextCursor);
-    // The broker spends at most half of the time on it.
-    const pauseMs = Math.max(50, performance.now() - started);
+    // The broker spends at most half of the time on it, and a fifth on a long search.
+    const pauseMs = Math.max(50, (batches < QUICK_BATCHES ? 1 : 4) * (performance.now() - started));
     do await new Promise((resolve) => setTimeout(resolve, pauseMs));
     while (count === shown && !isWatched());
   }

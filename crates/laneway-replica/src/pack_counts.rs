@@ -99,3 +99,28 @@ impl PackCountCache {
 fn name_bytes(name: &Arc<str>) -> u64 {
     (NAME_BYTES + name.len()) as u64
 }
+
+#[cfg(test)]
+mod tests {
+    use laneway_core::ids::Slot;
+
+    use super::*;
+
+    #[test]
+    fn cache_is_charged_up_to_its_limit_and_freed_with_its_packs() {
+        let account = MemoryAccount::new(u64::MAX);
+        let mut cache = PackCountCache::new(&account);
+        for slot in [0, 0, 1, 2] {
+            let counts = PackCounts {
+                remaining: 1,
+                first_expiry: WallTime(1),
+                queues: [("q".into(), [1, 0, 0, 0])].into(),
+            };
+            cache.insert(PackId::start_of(Slot(slot)), counts, 500);
+        }
+        assert_eq!(cache.packs.len(), 2);
+        assert_eq!(account.used_bytes(MemoryKind::History), 2 * (128 + 24) + 65);
+        cache.shrink(&MessageTables::default());
+        assert_eq!(account.used_bytes(MemoryKind::History), 0);
+    }
+}

@@ -48,16 +48,7 @@ async fn arguments_find_open_and_packed_jobs_and_limit_an_action() {
     let (_leader, others) = Broker::start_spread::<4>().await;
     let broker = &others[0];
     create(broker, json!({"name": "q", "fairGroups": true})).await;
-    // The jobs of one tenant share a slot, so they fill a pack.
-    let mut finished = orders(0..100);
-    for job in finished.as_array_mut().unwrap() {
-        job["groupId"] = json!("g");
-    }
-    send(broker, "q", finished).await;
-    for _ in 0..100 {
-        end(broker, "q", "ack", &json!("result")).await;
-    }
-    advance(30_000).await;
+    pack(broker, "q", "g", orders(0..100), &json!("result")).await;
     let long = format!(r#"{{"order":17,"text":"{}","late":1}}"#, "x".repeat(5_000));
     send(broker, "q", json!([{"body": long, "keep": "1h"}])).await;
     let receipt = next(broker, "q").await["receipt"].take();
@@ -85,8 +76,82 @@ async fn arguments_find_open_and_packed_jobs_and_limit_an_action() {
     assert_eq!(count(broker, "arguments=%7B%22late%22:1%7D").await, 0);
 
     assert_eq!(by_state(broker, ORDER_17).await.0, [0, 1, 1, 1, 0, 0, 0]);
+    assert_eq!(act(broker, &format!("replay?{ORDER_17}")).await, 0);
     assert_eq!(act(broker, &format!("cancel?{ORDER_17}")).await, 2);
     assert_eq!(by_state(broker, "queue=q").await, ([0, 1, 0, 100, 0, 2, 0], 1));
+}
+
+/// Runs jobs of one tenant, which share a slot, until they are packed. Returns their ids.
+async fn pack(broker: &Broker, queue: &str, tenant: &str, mut jobs: Value, result: &Value) -> Vec<Value> {
+    for job in jobs.as_array_mut().unwrap() {
+        job["groupId"] = json!(tenant);
+    }
+    let sent = send(broker, queue, jobs).await;
+    let mut ids = Vec::new();
+    for job in sent.as_array().unwrap() {
+        let message = next(broker, queue).await;
+        assert_eq!(ack(broker, queue, &message, result.clone()).await["ok"], true);
+        ids.push(job["jobId"].clone());
+    }
+    advance(40_000).await;
+    ids
+}
+
+#[tokio::test(start_paused = true)]
+async fn packs_are_counted_in_batches_once_and_again_after_a_deletion() {
+    let (_leader, others) = Broker::start_spread::<4>().await;
+    let broker = &others[0];
+    for name in ["q", "r"] {
+        create(broker, json!({"name": name, "fairGroups": true})).await;
+    }
+    // A partition reads 4 MiB for a batch.
+    pack(broker, "q", "a", orders(0..100), &json!("x".repeat(60_000))).await;
+    let ids = pack(broker, "q", "b", orders(15..20), &json!(1)).await;
+    pack(broker, "r", "b", orders(0..3), &json!(1)).await;
+    let mut open = orders([17]);
+    open[0]["groupId"] = json!("b");
+    send(broker, "q", open).await;
+
+    assert_eq!(by_state(broker, "").await, ([0, 1, 0, 108, 0, 0, 0], 2));
+    assert_eq!(by_state(broker, "").await, ([0, 1, 0, 108, 0, 0, 0], 1));
+    assert_eq!(by_state(broker, "queue=r").await, ([0, 0, 0, 3, 0, 0, 0], 1));
+    let of_tenant = format!("groupId=b&{ORDER_17}");
+    assert_eq!(by_state(broker, &of_tenant).await.0, [0, 1, 0, 1, 0, 0, 0]);
+    let listed = read(
+        broker,
+        &format!("/v1/jobs?{of_tenant}&state=succeeded&withArguments=true"),
+    )
+    .await;
+    assert_eq!(column(&listed["jobs"], "/id"), json!([ids[2]]));
+    assert!(
+        listed["jobs"][0]["arguments"]
+            .as_str()
+            .unwrap()
+            .contains(r#""order":17"#)
+    );
+
+    let deleted = broker.request("DELETE", &path("jobs", &ids[2]), "").await;
+    assert!(deleted.status < 300, "{deleted:?}");
+    assert_eq!(by_state(broker, "queue=q").await, ([0, 1, 0, 104, 0, 0, 0], 1));
+    for cursor in ["packs.", "packs.400.0", "packs.0.0&name=n"] {
+        broker
+            .get(&format!("/v1/job-states?cursor={cursor}"))
+            .await
+            .expect(400);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_that_expires_in_a_pack_leaves_its_count() {
+    let broker = &Broker::start().await;
+    create(broker, json!({"name": "q", "fairGroups": true})).await;
+    // The second pack is merged with the first.
+    for _ in 0..2 {
+        pack(broker, "q", "a", json!([{"body": "a", "keep": 150}]), &json!(1)).await;
+    }
+    assert_eq!(by_state(broker, "").await, ([0, 0, 0, 2, 0, 0, 0], 1));
+    advance(80_000).await;
+    assert_eq!(by_state(broker, "").await, ([0, 0, 0, 1, 0, 0, 0], 1));
 }
 
 #[tokio::test(start_paused = true)]
