@@ -15,8 +15,9 @@ use crate::broker::scratch;
 use crate::repo::{self, say};
 
 /// The pages.
-const PAGES: [&str; 6] = [
+const PAGES: [&str; 7] = [
     "README.md",
+    "docs/production.md",
     "docs/message-queues.md",
     "docs/job-controls.md",
     "docs/topics.md",
@@ -115,6 +116,8 @@ fn run_blocks(blocks: &[Block], program: &Path, folder: &Path) -> Result<Vec<Out
         .current_dir(folder)
         .env("PATH", path)
         .env("CARGO_TARGET_DIR", repo::target_dir())
+        // The manual installs the Python library from there.
+        .env("CLONE", repo::root())
         .stdin(Stdio::null())
         .stdout(fs::File::create(&output_path)?)
         .stderr(errors)
