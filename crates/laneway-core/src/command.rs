@@ -190,28 +190,32 @@ impl Command {
     }
 }
 
-/// Tells repeats of a request from new ones, so that they get the first one's answer.
+/// Identifies a request, so that a repeat gets the first response and is not applied again.
 ///
-/// The machine keeps the answer to one with an id, as a client's own has. A gateway's has none at first
-/// ([`RequestKey::of_gateway`]).
+/// A key comes from a client, or from the gateway, which is the node that forwards the request to the leader.
+/// A client's key has an id, and the state machine stores the response under it. A gateway's key normally
+/// has no id, and no response is stored for it ([`RequestKey::of_gateway`]).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestKey {
-    /// Header `x-laneway-request-id`, 1 to 64 bytes; empty in a gateway's.
+    /// The client's header `x-laneway-request-id`, of 1 to 64 bytes. It is empty in a gateway's key, unless
+    /// [`RequestKey::with_answer_kept`] has made one up.
     pub id: String,
-    /// Which of the commands that one request fans out to, in request order.
+    /// The position of this command among those that the request was split into.
     pub part: u32,
-    /// Hash of what the command asks for; another value under the same id is refused.
+    /// A hash of the command's content. A repeat with the same id and another hash is refused.
     pub content: u64,
 }
 
 impl RequestKey {
-    /// Begins the id of a gateway's whose answer is kept. The ids of clients have no spaces.
+    /// The prefix of an id that a gateway makes up. No client's id can match, because those have no spaces.
     const OF_GATEWAY: &str = "push ";
 
-    /// Of a push that a gateway may send again by itself when a leader falls silent; `random` names it.
+    /// Makes the key with which a gateway can repeat a push when the leader does not respond. `random` must
+    /// differ for each push, and fills `part` and `content`.
     ///
-    /// There is one for every push, so the machine keeps nothing for it: where its messages are is remembered
-    /// beside their transaction ids, and a repeat's plan names their places ([`PushItem::StoredBefore`]).
+    /// Every push has such a key, so storing their responses would cost too much. Instead, the position of
+    /// each message is remembered beside its transaction id, and the command for a repeat names those
+    /// positions ([`PushItem::StoredBefore`]).
     #[must_use]
     pub fn of_gateway(random: (u32, u64)) -> Self {
         Self {
@@ -221,9 +225,10 @@ impl RequestKey {
         }
     }
 
-    /// The same, and the machine keeps the answer, as it does for a client's: for a push that stores some of
-    /// its items while others are duplicates. Which these are, and of what, could not be told again once
-    /// their transaction ids are stored anew.
+    /// Gives a gateway's key an id, so that the state machine stores the response as it does for a client.
+    ///
+    /// A push needs this if some of its items are new and others are duplicates. Once the transaction ids of
+    /// the duplicates are stored again, a repeat could not work out which they were, or of which messages.
     #[must_use]
     pub fn with_answer_kept(self) -> Self {
         if self.keeps_answer() {
@@ -236,13 +241,13 @@ impl RequestKey {
         }
     }
 
-    /// Whether a gateway made it.
+    /// Whether a gateway made this key, and not a client.
     #[must_use]
     pub fn is_of_gateway(&self) -> bool {
         self.id.is_empty() || self.id.starts_with(Self::OF_GATEWAY)
     }
 
-    /// Whether the machine keeps the answer.
+    /// Whether the state machine stores the response under this key.
     #[must_use]
     pub fn keeps_answer(&self) -> bool {
         !self.id.is_empty()

@@ -1,5 +1,5 @@
-//! What people and tools look at: queues and messages with their counters, the node and its groups, figures
-//! for monitoring.
+//! The results of the node's read-only calls, which the console, `ctl` and monitoring show: lane queues and
+//! their messages, consumer groups, the node's own state and its Raft groups, and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 use super::{Histogram, PoppedMessage};
 use crate::hash::content_hash;
 
-/// A queue with its counters, exact sums over partitions.
+/// A lane queue with its counts, which are exact sums over all partitions.
 #[derive(Clone, Debug)]
 pub struct QueueInfo {
-    /// Its row.
+    /// The queue's definition in the catalog.
     pub row: QueueRow,
-    /// Its lanes (ids ascending); filled only when one queue was asked for.
+    /// The queue's lanes in order of their ids. It is empty unless the caller asked for this one queue.
     pub lanes: Vec<LaneInfo>,
     /// Number of lanes.
     pub lane_count: u64,
-    /// Sums over its lanes.
+    /// The sums of the counts of all its lanes.
     pub counts: Counts,
     /// Bytes of retained messages.
     pub retained_bytes: u64,
@@ -33,47 +33,47 @@ pub struct QueueInfo {
 pub struct Counts {
     /// Retained messages.
     pub total: u64,
-    /// Above the reference cursor, not leased.
+    /// Messages that the slowest consumer group has not settled, less `processing`.
     pub pending: u64,
-    /// Under live leases.
+    /// Messages under a lease that has not expired.
     pub processing: u64,
-    /// The rest.
+    /// Retained messages that are neither pending nor processing.
     pub completed: u64,
-    /// Dead-letter rows.
+    /// Dead letters.
     pub dead_letter: u64,
-    /// Messages settled in all.
+    /// Messages that have ever been settled, summed over all consumer groups.
     pub consumed: u64,
 }
 
 /// A lane with its counters.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LaneInfo {
-    /// The lane.
+    /// The lane's id.
     pub lane: LaneId,
-    /// Its name.
+    /// The lane's name.
     pub name: String,
-    /// Its counters.
+    /// The counts of its messages.
     pub counts: Counts,
-    /// Stamp of its oldest retained message.
+    /// When its oldest retained message was pushed.
     pub oldest: Option<WallTime>,
-    /// Stamp of its newest message.
+    /// When its newest message was pushed.
     pub newest: Option<WallTime>,
 }
 
-/// A lane of any queue, as the listing of the busiest ones has it.
+/// An entry in the list of the busiest lanes of all queues.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BusyLane {
     /// Its queue's name.
     pub queue: String,
-    /// The lane.
+    /// The lane's id.
     pub lane: LaneId,
-    /// Its name.
+    /// The lane's name.
     pub name: String,
     /// As in [`Counts`].
     pub pending: u64,
     /// As in [`Counts`].
     pub processing: u64,
-    /// About how long ago the oldest message was pushed that is not completed.
+    /// The approximate age of its oldest message that is not completed.
     pub oldest_age: Option<Duration>,
 }
 
@@ -82,38 +82,38 @@ pub struct BusyLane {
 pub struct GroupInfo {
     /// The queue's name.
     pub queue: String,
-    /// Its registration.
+    /// The consumer group's definition in the catalog.
     pub row: GroupRow,
-    /// It gets only the newest message of each lane.
+    /// Whether the group gets only the newest message of each lane.
     pub conflates: bool,
-    /// Lanes that it has a cursor on: all of the queue.
+    /// The number of the queue's lanes. The group has a cursor on each.
     pub lane_count: u64,
-    /// Lanes with messages that it has not settled.
+    /// Lanes with messages that the group has not settled.
     pub lanes_behind: u64,
-    /// Messages that it has not settled, leased ones included.
+    /// Messages that the group has not settled, including the leased ones.
     pub lag: u64,
-    /// Lanes on which it has a live lease.
+    /// Lanes on which the group has a lease that has not expired.
     pub leased_lanes: u64,
-    /// About when the oldest message was pushed that it has not settled.
+    /// The approximate push time of the oldest message that the group has not settled.
     pub oldest: Option<WallTime>,
-    /// The same of the lanes on which it has no live lease.
+    /// Like `oldest`, but only of the lanes that the group has not leased.
     pub oldest_ready: Option<WallTime>,
-    /// Time of day by the partitions' clocks when they looked.
+    /// The partitions' time of day when they were read. Use it to turn the two times above into ages.
     pub now: WallTime,
-    /// Its lanes, by id; filled only when they were asked for.
+    /// The group's state on each lane, in order of their ids. It is empty unless the caller asked for lanes.
     pub lanes: Vec<GroupLane>,
-    /// Sums over all lanes, also those that are not told; filled with them.
+    /// Sums over all lanes, including any that `lanes` leaves out. It is set only if lanes were asked for.
     pub depth: GroupDepth,
 }
 
-/// What a consumer group has before it on a queue.
+/// The work that a consumer group has left in one queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupDepth {
-    /// Messages that it has not settled and that are under no live lease of it.
+    /// Messages that the group has neither settled nor leased.
     pub pending: u64,
-    /// Those under its live leases.
+    /// Messages that the group has leased.
     pub leased: u64,
-    /// Those that a pop would find now.
+    /// Pending messages that a pop could get now.
     pub ready: u64,
     /// Lanes with pending messages.
     pub lanes_pending: u64,
@@ -122,7 +122,7 @@ pub struct GroupDepth {
 }
 
 impl GroupDepth {
-    /// Counts a lane with so many unsettled messages, of which some are leased.
+    /// Adds one lane. `lag` is the number of its unsettled messages, which includes `leased` and `ready`.
     pub(crate) fn add_lane(&mut self, lag: u64, leased: u64, ready: u64) {
         let pending = lag.saturating_sub(leased);
         self.pending += pending;
@@ -144,25 +144,25 @@ impl GroupDepth {
 /// A consumer group on one lane.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GroupLane {
-    /// The lane.
+    /// The lane's id.
     pub lane: LaneId,
-    /// Its name.
+    /// The lane's name.
     pub name: String,
     /// Messages that the group has not settled, leased ones included.
     pub lag: u64,
-    /// Those of them under its live lease.
+    /// The part of `lag` that the group has leased.
     pub leased: u64,
-    /// Those that a pop would find now.
+    /// The part of `lag` that a pop could get now.
     pub ready: u64,
-    /// Its live lease.
+    /// The group's lease on the lane, unless it has expired.
     pub lease: Option<LeaseId>,
-    /// Messages that it has settled in all.
+    /// Messages of the lane that the group has ever settled.
     pub consumed: u64,
-    /// About when the oldest message was pushed that it has not settled.
+    /// The approximate push time of the oldest message that the group has not settled.
     pub oldest: Option<WallTime>,
 }
 
-/// One message with all that is known of it.
+/// A message of a lane queue, with its state in each consumer group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MessageInfo {
     /// The message.
@@ -175,80 +175,81 @@ pub struct MessageInfo {
     pub lane_name: String,
     /// `pending`, `processing`, `completed` or `dead_letter`.
     pub status: MessageStatus,
-    /// Its newest dead-letter row.
+    /// The newest dead letter that was made of the message.
     pub dead_letter: Option<DeadLetter>,
-    /// Charged failures: of the dead letter, else the largest counter among groups whose head it is.
+    /// The failures that count towards the retry limit. This is the dead letter's count if there is one, and
+    /// otherwise the highest count of the consumer groups whose cursor is at this message.
     pub retries_used: u32,
-    /// Groups with a cursor on its lane.
+    /// The consumer groups that have a cursor on its lane.
     pub groups: Vec<MessageGroup>,
 }
 
 /// Which messages to list, newest first.
 #[derive(Clone, Debug, Default)]
 pub struct MessageFilter {
-    /// Only of this queue.
+    /// Lists only the messages of this queue.
     pub queue: Option<Arc<str>>,
-    /// Only of lanes with this name.
+    /// Lists only the messages of lanes with this name.
     pub lane: Option<Arc<str>>,
-    /// Only of queues in this namespace.
+    /// Lists only the messages of queues in this namespace.
     pub namespace: Option<Arc<str>>,
-    /// Only of queues with this task.
+    /// Lists only the messages of queues with this task.
     pub task: Option<Arc<str>>,
-    /// Only those that stand there. Looked for among the newest 20 000 of each partition.
+    /// Lists only messages with this status, among the newest 20,000 of each partition.
     pub status: Option<MessageStatus>,
-    /// Only those pushed then or later; `None` = in the hour before `to`.
+    /// The earliest push time to list. `None` means an hour before `to`.
     pub from: Option<WallTime>,
-    /// Only those pushed then or before; `None` = until now.
+    /// The latest push time to list. `None` means now.
     pub to: Option<WallTime>,
-    /// At most so many.
+    /// The most messages to return.
     pub limit: usize,
-    /// After so many.
+    /// The number of matching messages to skip first.
     pub skip: usize,
 }
 
 impl MessageInfo {
-    /// A hash of its transaction id: the same for the same id.
+    /// A hash of the message's transaction id, which is equal for equal ids.
     pub fn transaction_hash(&self) -> u64 {
         content_hash(&[self.message.transaction_id.as_bytes()])
     }
 }
 
-/// Where a message stands.
+/// How far the consumers have come with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageStatus {
-    /// Not yet delivered, or given back.
+    /// The message has not been delivered yet, or was given back.
     Pending,
-    /// Under a live lease.
+    /// The message is under a lease that has not expired.
     Processing,
-    /// Every group passed it.
+    /// Every consumer group's cursor has passed the message.
     Completed,
-    /// A dead-letter row exists.
+    /// A dead letter was made of the message.
     DeadLetter,
 }
 
-/// A group's stand on a message's lane.
+/// One consumer group's position on the lane of a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MessageGroup {
-    /// The group.
+    /// The consumer group's name.
     pub name: String,
-    /// Its cursor: first offset it has not settled.
+    /// The first offset that the group has not settled.
     pub cursor: Offset,
-    /// It has settled this message.
+    /// Whether the group has settled this message.
     pub consumed: bool,
-    /// Expiry of its live lease on the lane, as a time of day.
+    /// The time of day at which the group's lease on the lane ends, if it has one.
     pub lease_expires: Option<WallTime>,
 }
 
-/// What the node can do now.
+/// Whether the node is ready for requests, and if not, why.
 #[derive(Clone, Debug)]
 pub struct Readiness {
-    /// It serves all partitions.
+    /// Whether the node can serve every partition.
     pub ready: bool,
-    /// What it lacks, one line each. Damaged files are told here, too, while it serves all partitions.
+    /// One line for each problem. Damaged files are listed even if the node is ready.
     pub reasons: Vec<String>,
 }
 
-/// The node for people and tools.
+/// The state of this node, as the status routes report it.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     /// Version of the program.
@@ -259,32 +260,32 @@ pub struct NodeStatus {
     pub cluster_id: String,
     /// This node.
     pub node: u16,
-    /// Since the start.
+    /// The time since the node started.
     pub uptime: Duration,
     /// Data directory.
     pub data_dir: String,
     /// Free bytes of its file system.
     pub disk_free_bytes: u64,
-    /// Pushes are refused because the disk is low.
+    /// Whether the node refuses pushes because its disk is nearly full.
     pub disk_low: bool,
-    /// The catalog, then the partitions.
+    /// The node's Raft groups: first the catalog, and then the partitions.
     pub groups: Vec<GroupStatus>,
     /// Storage figures.
     pub storage: StorageStatus,
-    /// Pops that wait.
+    /// The number of long polls that wait for a message.
     pub parked_pops: u64,
 }
 
 /// One Raft group as this node sees it.
 #[derive(Clone, Debug)]
 pub struct GroupStatus {
-    /// Which.
+    /// The partition's id, or the catalog's.
     pub partition: PartitionId,
     /// Raft term.
     pub term: u64,
-    /// Node that leads.
+    /// The node that leads the Raft group, if this node knows one.
     pub leader: Option<u16>,
-    /// This node leads and serves.
+    /// Whether this node is the leader and serves requests.
     pub leads: bool,
     /// Last index in the log.
     pub last_index: u64,
@@ -294,22 +295,22 @@ pub struct GroupStatus {
     pub applied_index: u64,
     /// Index of the newest checkpoint.
     pub checkpoint_index: u64,
-    /// Stopped after repeated panics, and why.
+    /// Why the replica was stopped after repeated panics. It is `None` while the replica runs.
     pub stopped: Option<String>,
 }
 
-/// Bytes by kind and the sync rate.
+/// The bytes that each kind of file takes on this node's disk, and counts of syncs and damage.
 #[derive(Clone, Debug, Default)]
 pub struct StorageStatus {
-    /// WAL segments in use.
+    /// Bytes of the WAL segments in use.
     pub wal_bytes: u64,
-    /// Backlog files.
+    /// Bytes of the backlog files, which hold the payloads that outlived their WAL segment.
     pub backlog_bytes: u64,
-    /// Live bytes in them.
+    /// The part of `backlog_bytes` that is still retained.
     pub backlog_live_bytes: u64,
-    /// Dedup files and rows.
+    /// Bytes of the files and rows that recognize repeated pushes.
     pub dedup_bytes: u64,
-    /// Checkpoint files.
+    /// Bytes of the checkpoint files.
     pub checkpoint_bytes: u64,
     /// fdatasyncs of the WAL since the start.
     pub wal_syncs: u64,
@@ -317,12 +318,12 @@ pub struct StorageStatus {
     pub damaged_files: u64,
 }
 
-/// State digest of one group at one applied index.
+/// A hash of one Raft group's state. Replicas that have applied the same entries must have the same hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupDigest {
-    /// Which.
+    /// The partition's id, or the catalog's.
     pub partition: PartitionId,
-    /// At this index.
+    /// The index of the last entry that was applied before hashing.
     pub applied_index: u64,
     /// Hash over all rows.
     pub digest: u64,
@@ -333,21 +334,21 @@ pub struct GroupDigest {
 pub struct Metrics {
     /// Messages pushed since the start.
     pub pushed: u64,
-    /// Pushed items answered as duplicates.
+    /// Pushed messages that were not stored because they were duplicates.
     pub duplicates: u64,
     /// Messages delivered.
     pub delivered: u64,
     /// Messages settled by acks.
     pub settled: u64,
-    /// Messages filed as dead letters.
+    /// Messages that became dead letters.
     pub dead_lettered: u64,
     /// Leases that ran out.
     pub expired_leases: u64,
     /// Time of one WAL sync.
     pub sync_seconds: Histogram,
-    /// From proposing an entry to having applied it.
+    /// The time from proposing an entry until it has been applied.
     pub commit_seconds: Histogram,
-    /// Per queue.
+    /// The gauges of each queue.
     pub queues: Vec<QueueMetrics>,
     /// Resident memory of the process.
     pub memory_bytes: u64,
@@ -355,10 +356,10 @@ pub struct Metrics {
     pub cpu_seconds: (f64, f64),
 }
 
-/// Counters at one time. What is counted of messages is the same on every node and survives restarts.
+/// The counters at one moment. Those of messages are the same on every node, and survive restarts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
-    /// When.
+    /// When the sample was taken.
     pub at: WallTime,
     /// Messages pushed.
     pub pushed: u64,
@@ -366,7 +367,7 @@ pub struct Sample {
     pub delivered: u64,
     /// Messages settled by acks.
     pub settled: u64,
-    /// Messages filed as dead letters.
+    /// Messages that became dead letters.
     pub dead_lettered: u64,
     /// Leases that ran out.
     pub expired_leases: u64,
@@ -379,9 +380,9 @@ pub struct Sample {
 /// Gauges of one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueMetrics {
-    /// Its name.
+    /// The queue's name.
     pub queue: String,
-    /// Per lane the most that any one group has neither settled nor leased, summed over the lanes.
+    /// Messages that are neither settled nor leased. Each lane counts for the consumer group with the most.
     pub ready: u64,
     /// Messages under live leases.
     pub leased: u64,

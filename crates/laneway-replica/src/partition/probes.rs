@@ -1,5 +1,9 @@
-//! Lets a retry-only queue (`backpressure.rs`) find out that its consumers work again. A *probe* is a new
-//! message that it delivers anyway: one from time to time, and more for each ack.
+//! Lets a retry-only queue find out that its consumers work again.
+//!
+//! A queue whose failing messages fill the node's memory delivers only their retries (`backpressure.rs`). If
+//! those can never succeed, it would stay so for ever, although its other messages might. So it still
+//! delivers a few new messages as trials, which are called *probes*. It earns one after each interval, and
+//! more with each ack, so deliveries pick up as soon as consumers succeed.
 
 use std::time::Duration;
 
@@ -13,16 +17,18 @@ use tokio::time::Instant;
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 
-/// The interval is this fraction of the time since the last ack, because each failed probe takes memory.
+/// The interval between timed probes is the time since the last ack divided by this. It grows while consumers
+/// fail, because each failed probe takes more memory.
 const INTERVAL_DIVISOR: u32 = 8;
 
-/// The most probes that a queue saves up in one partition.
+/// The most probes that a queue can have earned and not yet used in one partition.
 const SAVED_MAX: u32 = 100;
 
+/// The probes that one queue may deliver in this partition.
 #[derive(Debug)]
 pub(super) struct Probes {
-    /// The probes that an ack earns. Below two, the interval also has no upper limit. So failures add next to
-    /// nothing, and yet the queue never stops for good.
+    /// The probes that an ack earns: two normally, and fewer when memory is tight. In that case the interval
+    /// also grows beyond `INTERVAL_MAX`, so failing probes take very little memory but never end altogether.
     pub(super) per_ack: u32,
     saved: u32,
     last_ack: Instant,
@@ -55,7 +61,7 @@ impl Probes {
         self.last_ack = now;
     }
 
-    /// Call it every second.
+    /// Earns a timed probe if the interval has passed. The caller must call this every second.
     pub(super) fn tick(&mut self, now: Instant) {
         let mut interval = INTERVAL_MIN.max((now - self.last_ack) / INTERVAL_DIVISOR);
         if self.per_ack > 1 {
@@ -69,8 +75,8 @@ impl Probes {
     }
 }
 
-/// The queue of each message, or of each lane's batch, that `command` is about to ack. A repeated or
-/// superseded ack does not count.
+/// Returns a queue's id once for each of its messages, or batches of a lane, that `command` is about to ack.
+/// An ack that is a repeat, or whose lease has been replaced, earns no probe and is left out.
 pub(super) fn acked_queues(machine: &PartitionMachine, command: &Command) -> Vec<QueueId> {
     let of_receipt = |queue: QueueId, receipt: &Receipt| {
         let message = machine.messages().message_at(queue, receipt.position)?;

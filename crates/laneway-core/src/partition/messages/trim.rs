@@ -1,4 +1,9 @@
-//! Retention, and freeing what settled messages leave behind.
+//! Frees the payloads and rows of settled messages, and deletes the messages that pass their retention.
+//!
+//! A lane frees payloads by advancing its *head*, the offset below which the payload store drops them.
+//! Messages are settled in any order, so one unsettled message could hold back all later ones, which the lane
+//! counts as `garbage`. The head therefore passes such a message and *pins* it: the store keeps that one
+//! payload.
 
 use super::index::rekey;
 use super::{Engine, MessageTables};
@@ -7,10 +12,10 @@ use crate::messages::{DeliveryState, ExpiredPrefix, MessageKey, MessageLane, Pos
 use crate::reply::StoreChange;
 use crate::time::WallTime;
 
-/// Lanes, pages and records that one command visits.
+/// The most lanes, pages and records that one command visits. A later command does the rest.
 const STEPS_MAX: usize = 8_192;
 
-/// So few unsettled messages are pinned however little that frees.
+/// A lane pins up to this many unsettled messages even if that frees only one settled message.
 const CHEAP_PINS_MAX: u64 = 64;
 
 impl MessageTables {
@@ -46,7 +51,8 @@ impl MessageTables {
         keys.map(|(_, id)| (*id, &self.lanes[id]))
     }
 
-    /// Since the leader chose the prefix, retention may have been raised, or the lane may have parked.
+    /// Whether the expired messages that the leader chose may still be deleted. Between that choice and this
+    /// command, the queue's retention may have been raised, or the lane may have been parked.
     pub(super) fn may_expire(&self, queue: QueueId, prefix: &ExpiredPrefix, cutoff: WallTime) -> bool {
         let lane = self.lane(queue, prefix.lane);
         lane.is_some_and(|lane| !lane.name.is_scheduled())
@@ -66,7 +72,8 @@ impl MessageTables {
     }
 }
 
-/// A pin takes more memory than a record, so a dense run of unsettled messages stays above the head.
+/// Whether the head should pass the lane's unsettled messages. Each pin takes more memory than a message's
+/// record, so many pins are only worth it if they free at least as many settled messages.
 fn is_worth_pinning(lane: &MessageLane) -> bool {
     let unsettled = lane.next.0 - lane.head.0 - lane.garbage;
     lane.garbage > 0 && unsettled <= lane.garbage.max(CHEAP_PINS_MAX)
@@ -94,7 +101,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Removes one row of a purged or deleted queue, if there is any.
+    /// Removes one row that a purged or deleted queue has left behind. Returns false if there is none.
     fn sweep_one(&mut self) -> bool {
         let Some((&generation, dead)) = self.tables.index.dead.first_key_value() else {
             return false;
@@ -209,7 +216,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Returns how many steps are left.
+    /// Deletes the expired messages at the start of each lane, and returns what is left of `STEPS_MAX`.
     pub(super) fn expire_prefixes(
         &mut self,
         queue: QueueId,
