@@ -39,7 +39,7 @@ fn tables_of_options_have_the_real_names() {
         Lock: limit(1), owner(""), timeout(time);
     };
     real.insert("Cluster::new");
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/clients.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/options.md");
     let page = std::fs::read_to_string(path).unwrap();
     let listed: BTreeSet<_> = page
         .split("\n\n")

@@ -171,11 +171,11 @@ enum Task {
     /// results and workflows. Seeds 2, 6, 10, … add KV, locks, timers and transactions. Seeds 3, 7, 11, … add
     /// delays, priorities, limits, unique keys and schedules.
     Sim(sim::SimArgs),
-    /// Runs the `sh` blocks of README.md, verbatim, in a fresh directory and compares what they print.
+    /// Runs the `sh` blocks of the manual, verbatim, in a fresh directory and compares what they print.
     ///
     /// A block after `<!-- walkthrough: skip -->` is left out. A `json` or `text` block after an `sh` block
-    /// is the expected output; ids and times in it are placeholders. Needs bash, curl, and the ports 6632 to
-    /// 6634 and 7632 to 7634.
+    /// is the expected output; ids and times in it are placeholders. Needs bash, curl, `python3` with
+    /// `venv`, PyPI, and the ports 6632 to 6634 and 7632 to 7634.
     Walkthrough {
         /// Print what each block printed.
         #[arg(long)]

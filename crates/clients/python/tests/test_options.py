@@ -19,7 +19,7 @@ from laneway._topics import AsyncTopic
 from laneway._worker import WorkerOptions
 from laneway._workflows import Plan, WorkflowOptions
 
-DOCS = Path(__file__).parents[4] / "docs"
+PAGE = Path(__file__).parents[4] / "docs/reference/options.md"
 SOURCES = {
     "Client options": [Client.__init__, AsyncClient.__init__],
     "Send options": [LaneSendOptions, MessageSendOptions],
@@ -40,9 +40,9 @@ OTHER_CALLS = [
 ]
 
 
-def rows(page, heading):
+def rows(heading):
     """The cells of each row that starts with a name, without backticks."""
-    section = (DOCS / page).read_text("utf-8").split(f"# {heading}\n")[1].split("\n#")[0]
+    section = PAGE.read_text("utf-8").split(f"# {heading}\n")[1].split("\n#")[0]
     return [line.replace("`", "").split(" | ") for line in re.findall(r"^\| (`.*) \|$", section, re.M)]
 
 
@@ -59,7 +59,7 @@ def options(sources):
 
 @pytest.mark.parametrize("heading", SOURCES)
 def test_the_table_has_each_option_with_its_default(heading):
-    listed = {row[0]: row[3] for row in rows("clients.md", heading)}
+    listed = {row[0]: row[3] for row in rows(heading)}
     assert listed.keys() == dict(options(SOURCES[heading])).keys()
     for name, default in options(SOURCES[heading]):
         if default not in (None, ()):
@@ -67,7 +67,7 @@ def test_the_table_has_each_option_with_its_default(heading):
 
 
 def test_the_table_has_the_options_of_other_calls():
-    listed = [set(row[0].split(", ")) for row in rows("clients.md", "Options of other calls")]
+    listed = [set(row[0].split(", ")) for row in rows("Options of other calls")]
     assert listed == [set(dict(options(sources))) for sources in OTHER_CALLS]
 
 
@@ -78,7 +78,7 @@ def test_the_table_has_each_flag_of_the_worker_command():
     defaults = vars(args) | {"concurrency": _command._options(args)["concurrency"]}
     listed = {
         flag.split()[0]: int(default) if default.isdigit() else None
-        for flag, default, effect in rows("jobs.md", "The worker command")
+        for flag, default, effect in rows("Worker command flags")
         if "only in TypeScript" not in effect
     }
     assert listed == {"--" + name.replace("_", "-"): value or None for name, value in defaults.items()}

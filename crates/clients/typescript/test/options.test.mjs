@@ -7,6 +7,8 @@ import { test } from 'node:test';
 
 import ts from 'typescript';
 
+const PAGE = '../../../docs/reference/options.md';
+
 // A type, or a method whose last parameter has the options.
 const SOURCES = {
   'Client options': 'ClientOptions',
@@ -42,28 +44,28 @@ function options(sources) {
 }
 
 /** The cells of the table under a heading, without backticks. */
-function rows(page, heading) {
-  const [section] = readFileSync(`../../../docs/${page}`, 'utf8').split(`# ${heading}\n`)[1].split('\n#');
+function rows(heading) {
+  const [section] = readFileSync(PAGE, 'utf8').split(`# ${heading}\n`)[1].split('\n#');
   const lines = [...section.matchAll(/^\| (.*) \|$/gm)].slice(2);
   return lines.map(([, line]) => line.replaceAll('`', '').split(' | '));
 }
 
 for (const [heading, sources] of Object.entries(SOURCES)) {
   test(`the table "${heading}" has each option`, () => {
-    const listed = rows('clients.md', heading).map(([, name]) => name);
+    const listed = rows(heading).map(([, name]) => name);
     assert.deepEqual(new Set(listed.filter(Boolean)), options(sources));
   });
 }
 
 test('the table has the options of other calls', () => {
-  const listed = rows('clients.md', 'Options of other calls').map(([, names]) => new Set(names.split(', ')));
+  const listed = rows('Options of other calls').map(([, names]) => new Set(names.split(', ')));
   assert.deepEqual(listed, OTHER_CALLS.map(options));
 });
 
 test('the table has each flag of the worker command', () => {
   const help = execFileSync(process.execPath, ['dist/bin.js', '--help'], { encoding: 'utf8' });
   const real = [...help.matchAll(/^ {2}(--.*?) {2}.*?(?:\(default (\d+)\))?$/gm)].map((found) => found.slice(1));
-  const listed = rows('jobs.md', 'The worker command')
+  const listed = rows('Worker command flags')
     .filter(([, , effect]) => !effect.startsWith('only in Python'))
     .map(([flag, value]) => [flag, /^\d+$/.exec(value)?.[0]]);
   assert.deepEqual(new Map(listed), new Map(real));

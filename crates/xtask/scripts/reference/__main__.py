@@ -17,14 +17,16 @@ from markup import Page, table, undescribed
 from schemas import Json
 
 FOLDER = Path(__file__).resolve().parents[4] / "docs/reference"
+# These pages of the folder are not generated, and are left alone.
+HANDWRITTEN = {"edge-cases.md", "options.md"}
 START_SECONDS_MAX = 120
 # Lower this when descriptions are added, and never raise it.
 UNDESCRIBED_MAX = 220
 
 ELSEWHERE = """\
-These pages list every route and command. Other pages have the [libraries' options](../clients.md#options),
-the flags of the [worker commands](../jobs.md#the-worker-command), a node's [settings](../configuration.md)
-and its [metrics](../metrics.md)."""
+These pages list every route and command. Other pages have the [libraries' options](options.md),
+the flags of the [worker commands](options.md#worker-command-flags), the [edge cases](edge-cases.md) of the
+guides, a node's [settings](../configuration.md) and its [metrics](../metrics.md)."""
 CONVENTIONS = """\
 Bodies are JSON. A field of a request is optional unless it is marked as required, or its meaning says when
 it is needed. A later release can add fields to a response. Under `/api/v1`, the `partition` of a message is
@@ -75,7 +77,7 @@ def main() -> None:
     if not args.binary.is_file():
         parser.error(f"there is no file {args.binary}")
     new = generate(args.binary.resolve())
-    old = {path.name: path.read_text("utf-8") for path in FOLDER.glob("*.md")}
+    old = {path.name: path.read_text("utf-8") for path in FOLDER.glob("*.md") if path.name not in HANDWRITTEN}
     stale = sorted(name for name in old | new if old.get(name) != new.get(name))
     for name in stale:
         if args.check:
