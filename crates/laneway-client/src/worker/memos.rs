@@ -24,8 +24,8 @@ tokio::task_local! {
 impl Job {
     /// The value that this job has stored under `key`. Without one, it awaits `call` and stores its value.
     ///
-    /// A crash between the call and its commit repeats the call, and an error stores nothing. The value passes
-    /// through JSON, also in the first run. A run can use each key once.
+    /// A crash between the call and its commit repeats the call, and an error stores nothing. The value
+    /// passes through JSON, also in the first run. A run can use each key once.
     pub async fn memo<T, E>(
         &self,
         key: &str,

@@ -1,7 +1,7 @@
 //! A job's events as server-sent events.
 //!
-//! A follower has one chunk in memory at a time, and reads the next page once its socket has taken that. It is
-//! charged like a connection, so a slow one takes nothing from the memory for responses.
+//! A follower has one chunk in memory at a time, and reads the next page once its socket has taken that.
+//! It is charged like a connection, so a slow one takes nothing from the memory for responses.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 106] = [
+const FILES: [&str; 108] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -29,6 +29,8 @@ const FILES: [&str; 106] = [
     "sleeping-jobs-rows-1.bin",
     "group-exceptions-1.bin",
     "job-log-1.bin",
+    "job-lists-1.bin",
+    "job-lists-row-1.bin",
     "record-pack-frame-1.bin",
     "record-packs-entry-1.bin",
     "record-packs-rows-1.bin",

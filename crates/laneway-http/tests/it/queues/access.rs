@@ -76,6 +76,11 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         call(producer).await.expect(if is_send { 201 } else { refused });
     }
 
+    assert_no_other_queue_is_reached(broker, id, limited, foreign).await;
+}
+
+/// Neither key may reach the queue `q` with that id from a queue of its own.
+async fn assert_no_other_queue_is_reached(broker: &Broker, id: &str, limited: &str, foreign: &str) {
     let policy = json!({"redrive": {"deadLetterQueue": id, "maxReceiveCount": 1}});
     for (key, status) in [(limited, 403), (foreign, 404)] {
         call_with(broker, key, "POST", json!({"name": "own"}))

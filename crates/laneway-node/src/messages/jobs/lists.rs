@@ -46,7 +46,8 @@ impl Run {
         }
     }
 
-    /// The leader stores it as the transaction id of each entry's frame, whose payload the gateway has sealed.
+    /// The leader stores it as the transaction id of each entry's frame, because the gateway has sealed the
+    /// payload.
     fn to_frame_id(self) -> String {
         format!("{:x}.{:x}", self.attempt, self.started.0)
     }

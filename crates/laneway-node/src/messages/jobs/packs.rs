@@ -68,7 +68,8 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Reads what `keep` leaves of jobs from their frames. One whose pack has been removed meanwhile is missing.
+    /// Reads what `keep` leaves of jobs from their frames. A job is missing if its pack has been removed
+    /// meanwhile.
     pub(super) async fn unpack(
         &self,
         wanted: Vec<(JobId, Offset)>,

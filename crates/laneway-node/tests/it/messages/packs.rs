@@ -102,6 +102,8 @@ impl History {
             },
             error: None,
             group: tenant.map(Into::into),
+            arguments: None,
+            with_arguments: false,
             caller: Principal::anonymous(),
         };
         let (mut keys, mut cursor) = (Vec::new(), None);

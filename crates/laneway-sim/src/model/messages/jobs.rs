@@ -2,8 +2,8 @@
 
 use laneway_core::ids::{MessageId, Offset, QueueId};
 use laneway_core::internal::controls::{
-    ControlItem, ControlOp, ControlState, Flag, Grant, Limit, MovedKey, OnDuplicate, PurgeWaiting,
-    REASON_EXPIRED, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
+    ControlItem, ControlOp, ControlState, FencingToken, Flag, Grant, Limit, MovedKey, OnDuplicate,
+    PurgeWaiting, REASON_EXPIRED, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
 };
 use laneway_core::internal::jobs::{JobEnd, Keep};
 use laneway_core::internal::workflows::{NewJob, WorkflowId};
@@ -82,9 +82,7 @@ impl MessageModel {
     pub(super) fn run_job(&mut self, queue: &Queue, operation: ControlOp) -> Result<MessageReply, Rejection> {
         let (id, now) = (queue.queue_id(), self.now.wall);
         match operation {
-            ControlOp::Send(send, jobs) => {
-                return self.send(queue, send, &jobs, &[]).map(MessageReply::Sent);
-            }
+            ControlOp::Send(send, jobs) => return self.send(queue, send, &jobs, &[]).map(MessageReply::Sent),
             ControlOp::SendKept(send, jobs, keeps) => {
                 return self.send(queue, send, &jobs, &keeps).map(MessageReply::Sent);
             }
@@ -136,10 +134,7 @@ impl MessageModel {
             ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, &settle, which)),
             ControlOp::SettleWith(settlement) => return Ok(self.settle_with(queue, &settlement)),
             ControlOp::RestoreJobs(jobs) => jobs.into_iter().for_each(|job| self.restore_job(queue, job)),
-            ControlOp::Fence(token) => {
-                let fence = &mut self.job_queues.entry(id).or_default().fence;
-                *fence = token.max(*fence);
-            }
+            ControlOp::Fence(token) => self.raise_fence(queue, token),
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_all(queue, &sleeps)),
             ControlOp::Wake(job, signal) => return Ok(self.wake(queue, job, signal)),
             ControlOp::Append(appends) => return Ok(self.append_entries(queue, &appends)),
@@ -153,6 +148,11 @@ impl MessageModel {
             ControlOp::ForgetSource(source) => self.sources.retain(|key, _| (key.0, key.2) != (id, source)),
         }
         Ok(MessageReply::Done)
+    }
+
+    fn raise_fence(&mut self, queue: &Queue, token: FencingToken) {
+        let fence = &mut self.job_queues.entry(queue.queue_id()).or_default().fence;
+        *fence = token.max(*fence);
     }
 
     fn expire_due(&mut self, queue: &Queue) {

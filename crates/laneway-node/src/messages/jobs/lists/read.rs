@@ -29,7 +29,8 @@ const ENTRY_BYTES: u64 = 256;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Whose {
-    /// The gateway has checked that the caller may read this queue. A later job with the id may be in another.
+    /// The gateway has checked that the caller may read this queue. A later job with the id may be in
+    /// another.
     Job(QueueId, JobId),
     Delivery(QueueId, Receipt),
 }
