@@ -93,6 +93,9 @@ def check_relay(reader, port):
                 handle.wake("é")
         assert [each["value"] for each in outputs] == ["first", "é"]
         assert list(follow("-H", f"Last-Event-ID: {outputs[0]['id']}")) == outputs[1:]
+    # A browser gives up only at an error status.
+    missing = ["curl", "-sf", "--noproxy", "*", f"127.0.0.1:{port}/jobs/{'0' * 32}/events"]
+    assert subprocess.run(missing, check=False).returncode == 22
 
 
 def test_nextjs(reader, npm_install):

@@ -81,7 +81,8 @@ for (const mode of ['broker', 'inline']) {
       await assert.rejects(job.memo('key', JSON.parse, '{'), SyntaxError);
       assert.equal(await job.memo('key', Number, '1'), 1);
       await assert.rejects(job.memo('key', assert.fail), /already used/);
-      for (const key of ['', 'é'.repeat(129), 1]) await assert.rejects(job.memo(key, assert.fail), /1 to 256 bytes/);
+      for (const key of ['', 'é'.repeat(129), 1, '😀'[0]])
+        await assert.rejects(job.memo(key, assert.fail), /1 to 256 bytes/);
     };
     assert.equal(await (await start(t, handler, { mode, maxAttempts: 1 })).result(), null);
   });

@@ -91,7 +91,7 @@ class BaseJob(Generic[C]):
 
     _has_dropped_progress = False
     # Made by the first `memo` or `emit`.
-    _run: Run | None = None
+    _memo_run: Run | None = None
 
     def __init__(
         self,
@@ -155,7 +155,7 @@ class BaseJob(Generic[C]):
     @property
     def cancelled(self) -> bool:
         """Whether to give up, because the job was cancelled, timed out or lost its lease."""
-        if self._run and self._run.store.is_lost:
+        if self._memo_run and self._memo_run.store.is_lost:
             return True
         return self._message is not None and self._message.lease_lost
 
@@ -206,15 +206,15 @@ class BaseJob(Generic[C]):
         message = self._message
         if message and message._attempt.ended:
             raise RuntimeError("the job's function has returned, so it can store no more")
-        if self._run:
-            return self._run
+        if self._memo_run:
+            return self._memo_run
         if message and not message._attempt.keeps_output:
             raise needs_level_9("a job's memo or output")
         if message and not message._attempt.record:
             raise LanewayError("this job has no record for memos or output: send it with keep", "no_record")
         store = RunStore(*self._connection(), message) if message else MemoryStore(self.memos, self.emitted)
         # Two threads may make the first call.
-        return cast(Run, vars(self).setdefault("_run", Run(store)))
+        return cast(Run, vars(self).setdefault("_memo_run", Run(store)))
 
     def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
         raise NotImplementedError
@@ -504,5 +504,5 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
             with self._running(job, message):
                 await _middleware.run_async(self._client._middleware, job, run)
         finally:
-            if job._run:
-                await job._run.finish_async()
+            if job._memo_run:
+                await job._memo_run.finish_async()

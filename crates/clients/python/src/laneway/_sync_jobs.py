@@ -291,8 +291,8 @@ class JobFunction(Declared[P], Generic[P, R]):
             with self._running(job, message):
                 _middleware.run(self._client._middleware, job, run)
         finally:
-            if job._run:
-                job._run.finish()
+            if job._memo_run:
+                job._memo_run.finish()
 
 
 if TYPE_CHECKING:

@@ -65,8 +65,10 @@ export interface LoggingJob extends Job {
   log(text: unknown): void;
 }
 
-/** What a handler gets. It is not an interface, because a program may have added such members of its own to `Job`. */
-export type JobContext = LoggingJob & {
+/** What a handler gets. If a program has added a member of the same name to `Job`, that one keeps its type. */
+export type JobContext = LoggingJob & Omit<NewerMembers, keyof LoggingJob>;
+
+interface NewerMembers {
   /** The tenant or FIFO group that it was sent with. Pass it on to the jobs that this one sends. */
   readonly group?: string | undefined;
   /**
@@ -81,7 +83,7 @@ export type JobContext = LoggingJob & {
    * is stored before the job's outcome, and a failure to do so fails the attempt, also if nothing awaits this.
    */
   emit(value: unknown): Promise<void>;
-};
+}
 
 /** @internal */
 export class RunningJob implements JobContext {

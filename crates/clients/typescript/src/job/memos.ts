@@ -55,8 +55,9 @@ export class Memos {
   }
 
   async memo(key: string, call: () => unknown): Promise<unknown> {
-    if (typeof key !== 'string' || !key || Buffer.byteLength(key) > KEY_BYTES_MAX)
-      throw invalid(`a memo's key must be a string of 1 to ${KEY_BYTES_MAX} bytes`);
+    // Half a surrogate pair would fail the request that this job shares with others.
+    if (typeof key !== 'string' || !key || Buffer.byteLength(key) > KEY_BYTES_MAX || /\p{Surrogate}/u.test(key))
+      throw invalid(`a memo's key must be valid Unicode of 1 to ${KEY_BYTES_MAX} bytes`);
     this.#store.check();
     const memos = await this.#store.load();
     const [stored, name] = [memos.get(key), JSON.stringify(key)];
