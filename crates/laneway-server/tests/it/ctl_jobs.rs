@@ -91,6 +91,15 @@ async fn job_is_followed_and_replayed_without_its_memos() {
     )
     .await;
     assert!(ctl.run(4, &format!("job follow {id}"), "").contains("failed"));
+    let events = ctl
+        .command(&format!("job follow {id} --json"))
+        .output()
+        .unwrap()
+        .stdout;
+    let end = events.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
+    let end: serde_json::Value = serde_json::from_slice(end.unwrap()).unwrap();
+    let after = end["id"].as_str().unwrap();
+    ctl.run(4, &format!("job follow {id} --after {after}"), "");
     assert!(ctl.ok(&format!("job get {id}")).contains("\nsearch "));
     assert_eq!(ctl.json(&format!("job get {id}"))["memos"][0]["bytes"], 2);
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use laneway_client::wire::workflows::{Job, JobEvent, JobEventKind, JobMemo, JobState};
 use laneway_client::{Client, ClientError};
 use serde::Serialize;
@@ -33,14 +33,19 @@ pub(super) async fn follow(client: &Client, id: &str, after: Option<&str>, json:
                 return printed(failed).map(|()| String::new());
             }
             match event.state {
-                Some(JobState::Succeeded) => return Ok(String::new()),
-                Some(state) => bail!(Exit::Unsuccessful(state.as_str())),
+                Some(state) => return exit_for(state),
                 None => last = Some(event.id),
             }
         }
         sleep(POLL_INTERVAL).await;
         opened = retrying(|| client.job_events(id, last.as_deref())).await?;
     }
+    // The last event was the job's end.
+    exit_for(client.job(id, Duration::ZERO).await?.state)
+}
+
+fn exit_for(state: JobState) -> Result<String> {
+    ensure!(state == JobState::Succeeded, Exit::Unsuccessful(state.as_str()));
     Ok(String::new())
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct FilterArgs {
     /// Only those whose error contains this text, in any case.
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
-    /// Only those whose arguments contain this JSON object or array, such as '{"order": 17}'.
+    /// Only those whose first 4 KiB of arguments contain this JSON object or array, such as '{"order": 17}'.
     #[arg(long, value_name = "JSON", value_parser = NonEmptyStringValueParser::new())]
     arguments: Option<String>,
     /// Only those that are waiting (for a time, a retry or a step), ready (due, also if paused), running,
