@@ -194,8 +194,9 @@ async fn follow(client: &mut Client, id: JobId) -> Checked<Seen> {
         let read = client.ask(async move |api| {
             let status = api.job(DEFAULT_PROJECT, id, 0, Box::pin(pending())).await?;
             let (mut follower, mut events) = (api.follow(status, after).await?, Vec::new());
-            for _ in 0..3 {
-                if let Some(follower) = follower.as_mut().filter(|it| !it.has_ended()) {
+            // Between two repeats, three pages have no event.
+            for _ in 0..4 {
+                if let Some(follower) = follower.as_mut().filter(|_| events.is_empty()) {
                     events.extend(follower.next_events().await?);
                 }
             }
