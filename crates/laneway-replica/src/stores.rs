@@ -8,7 +8,6 @@ use laneway_storage::dedup::{DedupStore, FrozenDedup};
 use laneway_storage::payload::{PayloadCut, PayloadStore};
 use laneway_storage::vfs::Vfs;
 
-use crate::pack_counts::PackCountCache;
 use crate::span_cache::SpanCache;
 
 /// A partition's stores outside its state machine, shared with request tasks.
@@ -20,7 +19,6 @@ pub struct Stores {
     pub dedup: DedupStore,
     /// The transaction ids of leased batches, so that an ack finds its offsets without a disk read.
     pub spans: SpanCache,
-    pub pack_counts: parking_lot::Mutex<PackCountCache>,
 }
 
 impl Stores {

@@ -111,9 +111,9 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     partition.until_serving().await?;
     let leader = Leader::new(&owner.replicas, partition)?;
     let applied = partition.applied_index.load(Ordering::Acquire);
-    let stores = Arc::clone(&leader.stores);
+    let pack_counts = partition.pack_counts()?;
     let work = leader.query(move |tables, now| {
-        stores.pack_counts.lock().shrink(tables);
+        pack_counts.lock().shrink(tables);
         Work::find(tables, now)
     });
     let work = work.await?;

@@ -20,6 +20,7 @@ use crate::caller::{Waiting, Waits, WhoseOutcome, caller};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::load::Meter;
 use crate::options::NodeLimits;
+use crate::pack_counts::PackCountCache;
 use crate::position::At;
 use crate::snapshot::ReplicaDisk;
 use crate::stores::Stores;
@@ -44,6 +45,7 @@ impl Common<'_> {
         self.leadership.send_replace(Leadership::default());
         let mut current = self.link.current_mut();
         (current.actor, current.stores, current.stopped) = (None, None, stopped);
+        current.pack_counts = None;
         current.group.take()
     }
 }
@@ -66,6 +68,7 @@ pub(crate) struct Current {
     pub(crate) actor: Option<ActorCell>,
     pub(crate) group: Option<Group>,
     pub(crate) stores: Option<Arc<Stores>>,
+    pub(crate) pack_counts: Option<Arc<Mutex<PackCountCache>>>,
     /// Why the replica is down, unless it is only restarting.
     pub(crate) stopped: Option<String>,
 }

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use super::handle::Current;
 use super::{Driver, Event, Handle, Machine, Msg, Replica, ReplicaActor};
 use crate::open_error::OpenError;
+use crate::pack_counts::PackCountCache;
 use crate::replica::{ReplicaContext, ReplicaFiles, finish_switch, open_group};
 
 /// The files that a replica recovers from.
@@ -116,6 +117,7 @@ async fn start<R: Replica>(
     *handle.common().link.current_mut() = Current {
         actor: Some(actor.get_cell()),
         stores,
+        pack_counts: Some(Arc::new(PackCountCache::new(&context.memory).into())),
         ..Current::default()
     };
     let (actor_id, target) = (actor.get_id(), actor.clone());

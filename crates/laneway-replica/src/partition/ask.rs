@@ -31,6 +31,7 @@ use crate::caller::{WhoseOutcome, caller};
 use crate::driver::{Common, Handle, Link, Msg};
 use crate::error::RequestError;
 use crate::options::NodeLimits;
+use crate::pack_counts::PackCountCache;
 use crate::position::At;
 
 type ReadFn = Box<dyn FnOnce(&Running) -> Box<dyn Any + Send> + Send>;
@@ -282,6 +283,13 @@ impl PartitionHandle {
     pub fn stores(&self) -> Result<Arc<Stores>, RequestError> {
         let stores = self.link.current().stores.clone();
         stores.ok_or_else(|| self.not_taken_up())
+    }
+
+    /// The cache of the current actor.
+    #[doc(hidden)]
+    pub fn pack_counts(&self) -> Result<Arc<Mutex<PackCountCache>>, RequestError> {
+        let cache = self.link.current().pack_counts.clone();
+        cache.ok_or_else(|| self.not_taken_up())
     }
 
     /// Plans and proposes `ask`, and waits for its reply. The reply has the position of its entry or, if

@@ -19,7 +19,6 @@ use super::upkeep::Upkeep;
 use super::{OpenError, Running, Stores};
 use crate::driver::{Driver, Recovery};
 use crate::journal::JournalWriter;
-use crate::pack_counts::PackCountCache;
 use crate::span_cache::SpanCache;
 
 pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result<Running, OpenError> {
@@ -116,7 +115,6 @@ fn open_stores(id: PartitionId, recovery: &Recovery<'_>) -> Result<Stores, OpenE
         payloads,
         dedup: DedupStore::open(Arc::clone(&context.vfs), dir.to_path_buf(), options, dedup_files)?,
         spans: SpanCache::new(context.limits.span_cache_messages_max as usize),
-        pack_counts: PackCountCache::new(&context.memory).into(),
     })
 }
 

@@ -110,9 +110,10 @@ impl AtLeader for CountJobs {
             only: self.filter.queue.clone(),
             queues: BTreeMap::new(),
         };
-        let stores = Arc::clone(&leader.stores);
+        let cache = leader.partition.pack_counts()?;
+        let shared = Arc::clone(&cache);
         let plan = leader.query(move |tables, now| {
-            let mut cache = stores.pack_counts.lock();
+            let mut cache = shared.lock();
             cache.prune(tables);
             self.plan(tables, &cache, now.wall)
         });
@@ -123,7 +124,6 @@ impl AtLeader for CountJobs {
             stop,
         } = plan.await?;
         if !cached.is_empty() || !unread.is_empty() {
-            let stores = Arc::clone(&leader.stores);
             let bytes_max = history_bytes_max(replicas.memory()) / replicas.partitions().len().max(1) as u64;
             let sum = leader.with_packs(move |read| {
                 for counts in cached {
@@ -132,7 +132,7 @@ impl AtLeader for CountJobs {
                 for (view, remaining) in unread {
                     let counts = count_pack(&view, &read(view.id)?, remaining)?;
                     sums.add(&counts.queues);
-                    stores.pack_counts.lock().insert(view.id, counts, bytes_max);
+                    cache.lock().insert(view.id, counts, bytes_max);
                 }
                 Ok(sums.queues)
             });
