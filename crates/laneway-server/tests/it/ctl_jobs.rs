@@ -173,7 +173,8 @@ fn errors_that_differ_by_an_id_are_counted_listed_and_discarded_together() {
     for line in ["dlq groups --queue dead", "job names q", "job names q --day"] {
         assert!(ctl.ok(line).contains("lost/*"), "{line}");
     }
-    assert!(ctl.ok("overview history q --day").contains("figures are missing"));
+    let history = ctl.ok("overview history q --day");
+    assert!(!history.contains("figures are missing"), "{history}");
     let group = format!(
         "--queue q --error-group {}",
         page["groups"][0]["id"].as_str().unwrap()

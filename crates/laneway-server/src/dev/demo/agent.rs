@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use laneway_client::Client;
+use laneway_client::wire::limits::WORKER_HEADER;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -64,6 +65,7 @@ pub(super) async fn work(client: &Client, round: usize) -> Result<()> {
 impl Queue {
     async fn post(&self, route: &str, body: Value) -> Result<Value> {
         let request = self.http.post(format!("{}/{route}", self.url)).json(&body);
+        let request = request.header(WORKER_HEADER, "id=demo-agent&host=demo");
         Ok(request.send().await?.error_for_status()?.json().await?)
     }
 }

@@ -35,6 +35,8 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
             "jobs" => r#"{"name":"n"}"#,
             "start" | "ack" | "release" | "watch" => r#"{"receipts":["r"]}"#,
             "nack" | "dead-letter" => r#"{"receipts":[{"receipt":"r"}]}"#,
+            "append" => r#"{"receipts":[{"receipt":"r","at":0}]}"#,
+            "memos" => r#"{"receipt":"r"}"#,
             "sleep" => r#"{"receipts":[{"receipt":"r","delay":1}]}"#,
             "visibility" => r#"{"receipts":[{"receipt":"r","visibilityTimeout":1}]}"#,
             "subscriptions" => &json!({"url": webhook}).to_string(),
