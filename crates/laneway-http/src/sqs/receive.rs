@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
-use laneway_node::messages::{Attribute, ReceiveRequest, ReceivedMessage};
+use laneway_node::messages::{Attribute, Error, ErrorCode, ReceiveRequest, ReceivedMessage};
 use serde_json::{Value, json};
 
 use super::batch::ENTRIES_MAX;
@@ -11,6 +11,9 @@ use super::content::{self, WAIT_SECONDS_MAX};
 use super::error::Result;
 use super::params::Params;
 use super::protocol::Protocol;
+
+/// As many as an SDK makes.
+const TRIES_MAX: u32 = 3;
 
 pub(super) async fn receive(call: &Call, mut params: Params) -> Result<Value> {
     let (name, queue) = call.cached_queue(&params).await?;
@@ -38,15 +41,30 @@ pub(super) async fn receive(call: &Call, mut params: Params) -> Result<Value> {
         None
     };
     drop(params);
-    let received = call
-        .messages()
-        .receive_attempt(&name, request, attempt.as_deref(), call.gateway.closing())
-        .await?;
+    let (queues, attempt) = (call.messages(), attempt.as_deref());
+    let receive = || queues.receive_attempt(&name, request, attempt, call.gateway.closing());
+    let received = repeat_if_unknown(receive).await?;
     let messages: Value = received
         .into_iter()
         .map(|received| view.message(received))
         .collect();
     Ok(Value::from_iter([("Messages", messages)]))
+}
+
+/// Repeats a receive whose leader died during the commit. An SDK would do that itself, but a 503 ends the
+/// worker of Celery 5.7. The node releases whatever the lost receive has leased.
+async fn repeat_if_unknown<T, F>(mut receive: impl FnMut() -> F) -> std::result::Result<T, Error>
+where
+    F: Future<Output = std::result::Result<T, Error>>,
+{
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        match receive().await {
+            Err(error) if error.code == ErrorCode::OutcomeUnknown && tries < TRIES_MAX => {}
+            other => return other,
+        }
+    }
 }
 
 /// What a receive shows of each message.
@@ -151,4 +169,26 @@ fn matches(pattern: &str, name: &str) -> bool {
         || pattern
             .strip_suffix(".*")
             .is_some_and(|prefix| name.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_receive_with_an_unknown_outcome_is_repeated() {
+        use ErrorCode::{NoLeader, OutcomeUnknown};
+        for (failures, expected) in [
+            (&[OutcomeUnknown, OutcomeUnknown][..], Ok(())),
+            (&[OutcomeUnknown; 3], Err(OutcomeUnknown)),
+            (&[NoLeader], Err(NoLeader)),
+        ] {
+            let mut failures = failures.iter().map(|&code| Error {
+                code,
+                message: String::new(),
+            });
+            let received = repeat_if_unknown(|| std::future::ready(failures.next().map_or(Ok(()), Err)));
+            assert_eq!(received.await.map_err(|error| error.code), expected);
+        }
+    }
 }
