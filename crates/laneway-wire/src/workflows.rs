@@ -522,12 +522,19 @@ pub struct MatchedJobs {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct JobStates {
+    /// Jobs that wait for a time, a retry, their step or a unique key.
     pub waiting: u64,
+    /// Jobs that are due, and that no worker has taken.
     pub ready: u64,
+    /// Jobs that a worker has taken.
     pub running: u64,
+    /// Jobs that were acknowledged.
     pub succeeded: u64,
+    /// Jobs that have ended with a failure.
     pub failed: u64,
+    /// Jobs that were cancelled.
     pub cancelled: u64,
+    /// Jobs of a step that was skipped.
     pub skipped: u64,
     /// The `cursor` of the next batch; null after the last.
     pub next_cursor: Option<String>,

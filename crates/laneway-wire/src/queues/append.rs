@@ -96,7 +96,9 @@ pub struct MemoPage {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Memo {
+    /// The name that the job gave the call.
     pub key: String,
+    /// What the call returned.
     pub value: Option<Box<RawValue>>,
     /// A run that uses the memo appends this to its output as `repeat`. Absent if the call emitted nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -36,11 +36,13 @@ pub struct JobEvent {
     /// Of `log`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// Of `end`, like the following fields. They are those of the job's record.
+    /// Of `end`: the state in which the job has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<JobState>,
+    /// Of `end`: the result of a job that has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<RawValue>>,
+    /// Of `end`: the last error of a job that has not succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,6 +65,7 @@ pub struct JobMemoPage {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct JobMemo {
+    /// The name that the job gave the call.
     pub key: String,
     /// RFC 3339.
     pub stored_at: String,
