@@ -136,7 +136,7 @@ async def watch_memory(port: int, pid: int, jobs: list[Job], seconds: int) -> No
             jobs[0].first_emit + seconds * sample / SAMPLES - time.monotonic()
         )
         node = await Connection.open(port)
-        lines = (await node.text("GET /metrics")).decode().splitlines()
+        lines = (await node.text("GET /metrics/prometheus")).decode().splitlines()
         node.writer.close()
         kinds = [line for line in lines if line.startswith("laneway_memory_bytes{")]
         account = sum(float(line.split()[-1]) for line in kinds) / 1024
