@@ -5,7 +5,7 @@ import promises from 'node:timers/promises';
 
 // They are read once, because node:test replaces the properties of these modules.
 const { setImmediate: realImmediate } = timers;
-export const { setInterval: realInterval, clearInterval: clearRealInterval } = timers;
+export const { setTimeout: realTimeout, setInterval: realInterval, clearInterval: clearRealInterval } = timers;
 export const { setTimeout: sleep, setImmediate: nextTurn } = promises;
 
 /** Instrumentation may wrap the global function too, but then it returns a real handle. */

@@ -3,7 +3,7 @@
 import type { Socket } from 'node:net';
 
 import type { CaFile } from './ca-file.js';
-import { nextTurn } from './clock.js';
+import { nextTurn, realTimeout } from './clock.js';
 import { Exchange, type Response } from './exchange.js';
 import { Resolver } from './resolver.js';
 import { untraced } from './tracing.js';
@@ -170,6 +170,7 @@ export class Endpoint {
         callback(...outcome);
       });
       this.#connecting.add(socket);
+      socket.prependOnceListener('close', () => keepParser(socket));
       // undici calls `ref` for each request.
       if (isBackground) socket.unref().ref = () => socket;
     };
@@ -183,6 +184,16 @@ export class Endpoint {
       maxResponseSize: RESPONSE_BYTES_MAX,
     });
   }
+}
+
+/**
+ * Under fake timers, undici 6 cannot clear a real idle timer, and that throws if the socket's parser has been
+ * collected. So the parser must live until any such timer has fired.
+ */
+function keepParser(socket: Socket): void {
+  const key = Object.getOwnPropertySymbols(socket).find(({ description }) => description === 'parser');
+  const parser: unknown = key && Reflect.get(socket, key);
+  if (parser) realTimeout(() => parser, IDLE_MS_MAX).unref();
 }
 
 export function healthOf({ status, asksToAvoid }: Response): Health {

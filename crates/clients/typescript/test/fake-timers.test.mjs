@@ -1,6 +1,9 @@
 // A send returns while the application's test has fake timers.
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import v8 from 'node:v8';
+import vm from 'node:vm';
 
 import { inline, redirect, startBroker } from 'laneway/testing';
 
@@ -70,4 +73,23 @@ test('connections are reused if instrumentation only wraps the timers', async (t
   t.mock.method(globalThis, 'setImmediate', (...args) => setImmediate(...args));
   await connect(t, { urls: proxy.url }).laneQueue('wrapped').send(1);
   assert.equal(proxy.requests.find(isSend).headers.connection, 'keep-alive');
+});
+
+test("a connection's idle timer that fake timers could not clear throws nothing", async (t) => {
+  v8.setFlagsFromString('--expose-gc');
+  const client = connect(t);
+  const { send } = await createQueue(client, 'lane');
+  await sleep(0);
+  t.mock.timers.enable();
+  await send(1);
+  await client.close();
+  t.mock.timers.reset();
+  const thrown = [];
+  process.setUncaughtExceptionCaptureCallback((error) => thrown.push(error));
+  t.after(() => process.setUncaughtExceptionCaptureCallback(null));
+  const collecting = setInterval(vm.runInNewContext('gc'), 500);
+  // Timers fire in order, and the idle timer is no longer than this one.
+  await sleep(4_000);
+  clearInterval(collecting);
+  assert.deepEqual(thrown, []);
 });
