@@ -5,8 +5,29 @@ import promises from 'node:timers/promises';
 
 // They are read once, because node:test replaces the properties of these modules.
 const { setImmediate: realImmediate } = timers;
-export const { setTimeout: realTimeout, setInterval: realInterval, clearInterval: clearRealInterval } = timers;
-export const { setTimeout: sleep, setImmediate: nextTurn } = promises;
+export const { setTimeout: realTimeout } = timers;
+const { setTimeout: loadedSleep, setImmediate: loadedTurn } = promises;
+
+/** A test may load the library under fake timers, which never fire once it has removed them. */
+export const intervals: Pick<typeof timers, 'setInterval' | 'clearInterval'> = hasRealIntervals()
+  ? { setInterval: timers.setInterval, clearInterval: timers.clearInterval }
+  : timers;
+
+function hasRealIntervals(): boolean {
+  const handle = timers.setInterval(() => {}, 1_000);
+  timers.clearInterval(handle);
+  return '_destroyed' in Object(handle);
+}
+
+/** If the function has been replaced since the library was loaded, either one may be the fake. */
+export function sleep(ms: number): Promise<void> {
+  const loaded = loadedSleep(ms);
+  return promises.setTimeout === loadedSleep ? loaded : Promise.race([loaded, promises.setTimeout(ms)]);
+}
+
+export function nextTurn(): Promise<void> {
+  return promises.setImmediate === loadedTurn ? loadedTurn() : Promise.race([loadedTurn(), promises.setImmediate()]);
+}
 
 /** Instrumentation may wrap the global function too, but then it returns a real handle. */
 export function hasFakeTimers(): boolean {

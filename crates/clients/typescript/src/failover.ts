@@ -2,7 +2,7 @@
 
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
-import { clearRealInterval, realInterval } from './clock.js';
+import { intervals } from './clock.js';
 import type { Endpoint, Health, Probe } from './endpoint.js';
 import type { Exchange } from './exchange.js';
 import type { Attempt } from './lateness.js';
@@ -129,7 +129,7 @@ export class Failover {
   watch(index: number, request: InFlight): void {
     this.#node(index).requests.add(request);
     this.#usedAt = request.startedAt;
-    this.#timer ??= realInterval(() => this.#tick(), TICK_MS).unref();
+    this.#timer ??= intervals.setInterval(() => this.#tick(), TICK_MS).unref();
   }
 
   onResponse(request: InFlight): void {
@@ -142,7 +142,7 @@ export class Failover {
 
   /** Stops the timer until the next request. */
   stop(): void {
-    clearRealInterval(this.#timer);
+    intervals.clearInterval(this.#timer);
     this.#timer = undefined;
   }
 

@@ -1,8 +1,9 @@
 /** Runs a handler for the messages of one queue. */
 
 import { AsyncResource } from 'node:async_hooks';
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 
+import { sleep } from './clock.js';
 import { type WorkerStatus, command } from './command/registry.js';
 import { AuthError, LanewayError, UnavailableError, textOf } from './errors.js';
 import type { Log } from './logger.js';

@@ -1,5 +1,6 @@
 // A send returns while the application's test has fake timers.
 import assert from 'node:assert/strict';
+import { createRequire } from 'node:module';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import v8 from 'node:v8';
@@ -7,7 +8,7 @@ import vm from 'node:vm';
 
 import { inline, redirect, startBroker } from 'laneway/testing';
 
-import { NO_LEADER, connect, createQueue, isSend, range, startProxy } from './support.mjs';
+import { NO_LEADER, connect, createQueue, isSend, range, startProxy, until } from './support.mjs';
 
 const FAKES = {
   'node:test': (t) => t.mock.timers.enable(),
@@ -65,6 +66,31 @@ test('a test can still drive an inline job and its timeout by advancing the time
   // The event loop gets no turn.
   for (let step = 0; step < 1_000 && !error; step++) t.mock.timers.tick(await 1_000);
   assert.equal(error?.code, 'handler_timeout');
+});
+
+test('a library that was loaded under fake timers retries and leaves a silent node once they are gone', async (t) => {
+  const require = createRequire(import.meta.url);
+  for (const path in require.cache) if (!path.includes('node_modules')) delete require.cache[path];
+  t.mock.timers.enable();
+  const { Client } = require('laneway');
+  t.mock.timers.reset();
+  let failures = 3;
+  // A client starts at any node, so the first that gets a send falls silent.
+  let silent;
+  const fault = (node) => (request) => (node === (isSend(request) ? (silent ??= node) : silent) ? 'hang' : undefined);
+  const nodes = await Promise.all(range(2).map((node) => startProxy(t, fault(node))));
+  const failing = await startProxy(t, (request) => (isSend(request) && failures-- > 0 ? NO_LEADER : undefined));
+  for (const urls of [[failing.url], nodes.map(({ url }) => url)]) {
+    const client = new Client({ urls, logger: { warn: () => {} } });
+    t.after(() => client.close());
+    let isSent = false;
+    void client
+      .laneQueue('late')
+      .send(1)
+      .then(() => (isSent = true));
+    await until(() => isSent);
+  }
+  assert(nodes[silent].requests.some(({ path }) => path === '/livez'));
 });
 
 test('connections are reused if instrumentation only wraps the timers', async (t) => {
