@@ -117,6 +117,30 @@ for (const mode of ['broker', 'inline']) {
   });
 }
 
+test('memo and emit work apart from their job, which can still be cloned and given members', async (t) => {
+  const handler = async (_, job) => {
+    const { memo, emit } = job;
+    await emit(await memo('key', () => 'a'));
+    assert.equal(emit, job.emit);
+    assert.equal(structuredClone(job).id, job.id);
+    Object.assign(job, { memo: 1, emit: 2 });
+    return { ...job }.memo + { ...job }.emit;
+  };
+  const events = await all((await start(t, handler, { mode: 'inline' })).follow());
+  assert.deepEqual([textOf(events), events.at(-1).result], ['a', 3]);
+});
+
+test("a job goes on storing after it was passed to another's run", async (t) => {
+  const part = connect(t)
+    .messageQueue('parts')
+    .job('part', (letter, job) => job.emit(letter));
+  const handler = async (_, job) => {
+    for (const letter of 'ab') await part.run(letter, job);
+  };
+  const events = await all((await start(t, handler, { maxAttempts: 1 })).follow());
+  assert.deepEqual([textOf(events), events.at(-1).state], ['ab', 'succeeded']);
+});
+
 test('values share requests, and a lost response stores nothing twice', async (t) => {
   let appends = 0;
   const proxy = await startProxy(t, (request) => (isAppend(request) && appends++ === 0 ? 'lose' : undefined));
@@ -211,6 +235,12 @@ test('an older broker gives a clear error', async (t) => {
   const handle = await start(t, (_, job) => job.memo('key', assert.fail), { urls: proxy.url, maxAttempts: 1 });
   await assert.rejects(handle.result(), /needs release 0\.9/);
   await assert.rejects(all(handle.follow()), /needs release 0\.9/);
+  const run = async (handler) => (await start(t, handler, { urls: proxy.url, maxAttempts: 1 })).result();
+  assert.equal(await run((_, job) => job.memo('key', assert.fail).catch(({ code }) => code)), 'unsupported');
+  await assert.rejects(
+    run((_, job) => void job.emit(1)),
+    /needs release 0\.9/,
+  );
 });
 
 test('a child process that dies keeps its memos', async (t) => {

@@ -104,6 +104,8 @@ export class RunningJob implements JobContext {
   readonly #save: (progress: string) => void;
   readonly #log: ((text: unknown) => void) | undefined;
   #hasDroppedProgress = false;
+  /** It stays the same function, so that it can be removed as a listener. */
+  #emit: NewerMembers['emit'] | undefined;
   /** Made by the first `memo` or `emit`. */
   #run: { store: RunStore; memos: Memos } | undefined;
 
@@ -151,12 +153,21 @@ export class RunningJob implements JobContext {
     else addLine(this.#delivery, text);
   }
 
-  memo<R, Args extends unknown[]>(key: string, call: (...args: Args) => R, ...args: Args): Promise<JobResult<R>> {
-    return this.#memos().memo(key, () => call(...args)) as Promise<JobResult<R>>;
+  // These are bound, so that a handler can pass them on. As fields, they would keep a job from being cloned.
+  get memo(): NewerMembers['memo'] {
+    return (key, call, ...args) => this.#memos().memo(key, () => call(...args)) as Promise<never>;
   }
 
-  emit(value: unknown): Promise<void> {
-    return this.#memos().emit(value);
+  set memo(value: NewerMembers['memo']) {
+    setOwn(this, 'memo', value);
+  }
+
+  get emit(): NewerMembers['emit'] {
+    return (this.#emit ??= (value) => this.#memos().emit(value));
+  }
+
+  set emit(value: NewerMembers['emit']) {
+    setOwn(this, 'emit', value);
   }
 
   /** Waits for the job's output, if it has any. It is static, so that a handler does not see it. */
@@ -208,6 +219,11 @@ export class RunningJob implements JobContext {
     if (this.workflow === undefined) throw invalid('this job is not part of a workflow');
     return this.workflow;
   }
+}
+
+/** A program may keep its own value under the name of a newer member. */
+function setOwn(job: object, name: string, value: unknown): void {
+  Object.defineProperty(job, name, { value, writable: true, enumerable: true, configurable: true });
 }
 
 /** @internal */

@@ -111,7 +111,8 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
     } catch (error) {
       throw this.#givesUpOn(error) ? insteadOf(error, new DeadLetter(textOf(error), { cause: error })) : error;
     } finally {
-      const stored = RunningJob.finish(job);
+      // A handler may pass its job to another's `run`, and then go on.
+      const stored = attempt instanceof Delivery && RunningJob.finish(job);
       if (stored) await stored;
     }
   }

@@ -24,7 +24,7 @@ export interface StoredMemo {
 export interface Store {
   readonly nextPlace: number;
   /** Throws if the job should stop. */
-  check(): void;
+  check(list: List): void;
   /** Makes the run fail with this error, or with an earlier one, which it returns. */
   fail(error: unknown): Error;
   load(): Promise<Map<string, StoredMemo>>;
@@ -58,7 +58,7 @@ export class Memos {
     // Half a surrogate pair would fail the request that this job shares with others.
     if (typeof key !== 'string' || !key || Buffer.byteLength(key) > KEY_BYTES_MAX || /\p{Surrogate}/u.test(key))
       throw invalid(`a memo's key must be valid Unicode of 1 to ${KEY_BYTES_MAX} bytes`);
-    this.#store.check();
+    this.#store.check('memos');
     const memos = await this.#store.load();
     const [stored, name] = [memos.get(key), JSON.stringify(key)];
     if (this.#used.has(key)) throw invalid(`this run has already used the memo ${name}; give each call its own key`);
@@ -70,7 +70,7 @@ export class Memos {
   }
 
   async #emit(value: unknown): Promise<void> {
-    this.#store.check();
+    this.#store.check('output');
     let text: string;
     try {
       text = encodeValue(this.#codec, 'emitted value', value) ?? 'null';

@@ -39,13 +39,15 @@ export class RunStore implements Store {
   readonly #unstored: Entry[] = [];
   #unstoredBytes = 0;
   #writing: Promise<void> | undefined;
+  /** Why this job can store nothing. A handler may catch that from a memo, and do without. */
+  readonly #refusal: Error | undefined;
   #error: Error | undefined;
   #isLost = false;
 
   constructor(transport: Transport, delivery: Delivery<string>) {
-    if (!delivery.keepsOutput) this.#error = needsLevel9("a job's memo or output");
+    if (!delivery.keepsOutput) this.#refusal = needsLevel9("a job's memo or output");
     else if (!delivery.job)
-      this.#error = new LanewayError('this job has no record for memos or output: send it with keepMs', {
+      this.#refusal = new LanewayError('this job has no record for memos or output: send it with keepMs', {
         code: 'no_record',
       });
     this.#transport = transport;
@@ -54,8 +56,9 @@ export class RunStore implements Store {
     this.nextPlace = this.#lengths.output;
   }
 
-  check(): void {
+  check(list: List): void {
     this.#delivery.throwIfCancelled();
+    if (this.#refusal) throw list === 'output' ? this.fail(this.#refusal) : this.#refusal;
     if (this.#error) throw this.#error;
   }
 
