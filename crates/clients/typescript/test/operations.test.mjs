@@ -68,9 +68,10 @@ test('with --processes, large progress fails no job, and only the worker calls a
   );
 });
 
-async function startProbed(t, flags, variables) {
+async function startProbed(t, flags, variables, nodeFlags) {
   const port = await freePort();
-  const worker = setUp(t).start(['--health-port', String(port), '--health-host', '127.0.0.1', ...flags], variables);
+  const address = ['--health-port', String(port), '--health-host', '127.0.0.1'];
+  const worker = setUp(t).start([...address, ...flags], variables, nodeFlags);
   const ask = async (path, method = 'GET') => {
     const response = await fetch(`http://127.0.0.1:${port}${path}`, { method }).catch(() => undefined);
     return response ? `${response.status} ${(await response.text()).trim()}` : '';
@@ -105,6 +106,19 @@ test('it is ready from its first receive until a stop, and an outage fails neith
   worker.child.kill('SIGTERM');
   await says('/readyz', /^503 stopping$/);
   assert.equal(await ask('/livez'), '200 ok');
+});
+
+test("the probes work where only the main thread can read the package, as with Yarn's archives", async (t) => {
+  const preload = `
+    import threads from 'node:worker_threads';
+    threads.Worker = class extends threads.Worker {
+      constructor(source, options) {
+        super(options.eval ? source : source + '.missing', options);
+      }
+    };`;
+  const worker = await startProbed(t, [], {}, ['--import', `data:text/javascript,${encodeURIComponent(preload)}`]);
+  await until(() => worker.stderr);
+  assert.equal(await worker.ask('/livez'), '200 ok', worker.stderr);
 });
 
 test('a loop that is blocked for a lease is not live, unless a handler is within its timeout', async (t) => {

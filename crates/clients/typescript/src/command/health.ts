@@ -1,6 +1,7 @@
 /** Tells the thread that serves `--health-port` how the workers are. */
 
 import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Worker as Thread } from 'node:worker_threads';
 
@@ -21,8 +22,9 @@ export class Health {
   #stuckAt = Infinity;
 
   static async listen(address: HealthAddress): Promise<Health> {
-    // The application's preloaded modules must not run again in the thread.
-    const thread = new Thread(join(__dirname, 'health-server.js'), { workerData: address, execArgv: [], env: {} });
+    // Preloaded modules must not run again in the thread, and without Yarn's it cannot read this package.
+    const program = readFileSync(join(__dirname, 'health-server.js'), 'utf8');
+    const thread = new Thread(program, { eval: true, workerData: address, execArgv: [], env: {} });
     await once(thread, 'message').catch((error: unknown) => {
       throw invalid(`cannot listen on --health-port ${address.port}: ${textOf(error)}`);
     });
