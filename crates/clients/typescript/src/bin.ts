@@ -191,7 +191,10 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
   const run = async (): Promise<void> => {
     for (const [queue, { jobs }] of queues) log('INFO', 'serving', { queue, jobs: [...jobs.keys()].join(' ') });
     for (const { queue, group } of handlers) log('INFO', 'serving', { queue, group });
-    const ends = await Promise.allSettled(workers.map((worker) => worker.run().finally(stop)));
+    command.isStarting = true;
+    const runs = workers.map((worker) => worker.run().finally(stop));
+    command.isStarting = false;
+    const ends = await Promise.allSettled(runs);
     await Promise.all([pool?.close(), flushSends()]);
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
   };

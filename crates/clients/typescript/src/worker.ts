@@ -167,7 +167,7 @@ export class QueueWorker<R> implements Worker {
 
   async run(): Promise<void> {
     this.#scope = new AsyncResource('LanewayWorker');
-    command.workers?.add(this);
+    if (command.isStarting) command.workers?.add(this);
     active.add(this);
     this.#stalls.open(performance.now());
     const timer = setInterval(() => this.#tick(), TICK_MS);

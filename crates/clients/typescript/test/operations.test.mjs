@@ -222,6 +222,15 @@ test("a job that outlasts a stop is ready, and does not run beside the applicati
   assert.equal(worker.printed().at(-1).level, 'exiting');
 });
 
+test("a stop does not wait for a job's own worker, and a finished one is not kept", async (t) => {
+  const worker = setUp(t).start(['--shutdown-timeout', '0', '--cancel-timeout', '0'], {}, ['--expose-gc']);
+  await (await worker.send('listen', { stops: true })).result();
+  assert.equal(await (await worker.send('held')).result(), 0);
+  await hasStarted(await worker.send('listen'));
+  worker.child.kill('SIGTERM');
+  await until(() => worker.child.exitCode === 0);
+});
+
 test("a child's result may be large, and have any character", async (t) => {
   const text = '€\u2028\r\n😀'.repeat(10_000);
   assert.equal(await (await setUp(t).start(['--processes', '1']).send('echo', text)).result(), text);

@@ -38,6 +38,8 @@ export const command: {
   queues?: Set<JobQueue>;
   handlers?: DeclaredHandler[];
   workers?: Set<{ status(): WorkerStatus }>;
+  /** Tells the command's own workers from those that the application runs. */
+  isStarting?: boolean;
   health?: Health | undefined;
   /** The length of a long poll. */
   pollMs?: number;

@@ -95,4 +95,13 @@ queue.job(
   },
   { maxAttempts: 1 },
 );
+queue.job('listen', async ({ stops }, job) => {
+  const replies = client.messageQueue(`${QUEUE}-replies`);
+  await replies.create();
+  await replies.send(1);
+  const handler = () => (stops ? worker.stop() : (job.progress('started'), appears(GO)));
+  const worker = replies.worker(handler);
+  held.push(new WeakRef(handler));
+  await worker.run();
+});
 queue.job('held', () => (globalThis.gc(), held.filter((body) => body.deref()).length));
