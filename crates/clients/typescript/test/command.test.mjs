@@ -104,10 +104,7 @@ test('it logs each outcome of a backlog', async (t) => {
 });
 
 test('an unhandled rejection fails only its job, and another uncaught error ends the process', async (t) => {
-  const { NODE_OPTIONS = '' } = process.env;
-  if (parseInt(process.versions.node) >= 24) process.env.NODE_OPTIONS = '--no-async-context-frame';
   const worker = start(t, 'jobs.mjs');
-  process.env.NODE_OPTIONS = NODE_OPTIONS;
   const { send, file } = worker;
   const neighbour = await send('wait', { file });
   await pidOf(neighbour);

@@ -15,7 +15,6 @@ import { inline, testJob } from 'laneway/testing';
 import { NO_LEADER, connect, freePort, isDrained, range, startProxy, timelineOf, until, url } from './support.mjs';
 
 const FILES = ['../dist/bin.js', 'modules/operations.mjs'].map((path) => fileURLToPath(new URL(path, import.meta.url)));
-const HAS_CONTEXT_FRAMES = parseInt(process.versions.node) >= 24;
 let queues = 0;
 
 /** `start` runs the command. `go` ends the jobs that wait. */
@@ -282,20 +281,27 @@ test('it works on when nobody reads its lines', async (t) => {
 });
 
 for (const [opener, CONNECTS_AT_ONCE] of Object.entries({ 'another job': '', 'a module': '1' })) {
-  test(`a rejection from a connection that ${opener} has opened fails the right job or none`, async (t) => {
+  test(`a rejection from a connection that ${opener} has opened fails the right job`, async (t) => {
     const worker = setUp(t).start([], { CONNECTS_AT_ONCE });
     const neighbour = await worker.send('connect');
     await hasStarted(neighbour);
     const forgetful = await worker.send('forget');
     await until(() => worker.stderr.includes('WRONGTYPE'));
-    const line = HAS_CONTEXT_FRAMES ? 'error=WRONGTYPE at=' : `queue=${worker.queue.name} job=forget`;
-    assert(worker.stderr.includes(`unhandled-rejection ${line}`), worker.stderr);
+    assert(worker.stderr.includes(`unhandled-rejection queue=${worker.queue.name} job=forget`), worker.stderr);
     worker.go();
     assert.equal(await neighbour.result(), 1);
-    if (HAS_CONTEXT_FRAMES) await forgetful.result();
-    else await assert.rejects(forgetful.result(), { error: 'WRONGTYPE' });
+    await assert.rejects(forgetful.result(), { error: 'WRONGTYPE' });
   });
 }
+
+test('a rejection that no job has caused ends the process, also after a job', async (t) => {
+  const worker = setUp(t).start([], { REJECTS: '1' });
+  await (await worker.send('group')).result();
+  worker.go();
+  await until(() => worker.stderr.includes('the module has failed'));
+  assert.doesNotMatch(worker.stderr, /unhandled-rejection/);
+  assert.deepEqual(await worker.exit, [1, null]);
+});
 
 test('failed jobs leave nothing of their errors behind', async (t) => {
   const worker = setUp(t).start([], {}, ['--expose-gc']);

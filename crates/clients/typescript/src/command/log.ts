@@ -70,7 +70,7 @@ export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, ou
 };
 
 /** The file and line of the first frame that is neither in Node.js nor in this package. */
-export function placeOf(stack: string | null | undefined): string | undefined {
+function placeOf(stack: string | null | undefined): string | undefined {
   const places = Array.from((stack ?? '').matchAll(/^ +at (?:.* \()?(.+:\d+):\d+\)?$/gm), ([, place = '']) => place);
   return places.find((place) => !place.startsWith('node:') && !place.startsWith(dirname(__dirname)));
 }

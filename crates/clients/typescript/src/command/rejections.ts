@@ -1,30 +1,32 @@
 /** Keeps a job's unhandled rejection from ending the process, and with it the other jobs. */
 
-import { AsyncLocalStorage } from 'node:async_hooks';
+import { AsyncLocalStorage, createHook, executionAsyncResource } from 'node:async_hooks';
 
 import { textOf } from '../errors.js';
 import type { Executor } from '../job/worker.js';
-import { detailsOf } from '../worker/details.js';
-import { log, placeOf } from './log.js';
+import { log } from './log.js';
 
 const owners = new AsyncLocalStorage<(error: Error) => void>();
 const NODE_FLAGS = [...process.execArgv, process.env.NODE_OPTIONS].join(' ').replaceAll('_', '-');
 const HAS_MODE = /--unhandled-rejections\b/.test(NODE_FLAGS);
 /**
- * Whether a rejection has the context in which its promise was made. With context frames, it has that of the code that
- * rejected it, such as the socket of a shared client, which some other job may have opened.
+ * With context frames, a rejection has the context of the code that rejected the promise, such as a
+ * shared client's socket, which another job may have opened. So each promise is marked with its own job.
  */
-const KNOWS_OWNER =
+const HAS_FRAMES =
   parseInt(process.versions.node) < 24
-    ? !NODE_FLAGS.includes('--experimental-async-context-frame')
-    : NODE_FLAGS.includes('--no-async-context-frame');
+    ? NODE_FLAGS.includes('--experimental-async-context-frame')
+    : !NODE_FLAGS.includes('--no-async-context-frame');
+const OWNER = Symbol('owner');
 
-/** The owner of every rejection once a job has run, if the runtime cannot name the real one. */
-let unknownOwner: ((error: Error) => void) | undefined;
+type Marked = { [OWNER]?: ((error: Error) => void) | undefined };
 
-function logUnowned(error: Error): void {
-  log('WARNING', 'unhandled-rejection', { error: textOf(error), at: placeOf(detailsOf(error).stack) });
-}
+const marking = createHook({
+  init(_id, type, _trigger, resource: Marked) {
+    const owner = type === 'PROMISE' && owners.getStore();
+    if (owner) resource[OWNER] = owner;
+  },
+});
 
 /** Whether the application has chosen what an unhandled rejection does. */
 function hasOwnPolicy(): boolean {
@@ -33,7 +35,7 @@ function hasOwnPolicy(): boolean {
 
 export function watchRejections(): void {
   process.on('uncaughtExceptionMonitor', (error, origin) => {
-    const owner = owners.getStore() ?? unknownOwner;
+    const owner = HAS_FRAMES ? (executionAsyncResource() as Marked)[OWNER] : owners.getStore();
     if (owner && origin === 'unhandledRejection' && !hasOwnPolicy())
       process.once('uncaughtException', () => owner(error));
   });
@@ -54,8 +56,8 @@ function turnEnd(): (() => void)[] {
 
 export function owningRejections(execute: Executor): Executor {
   return (job, delivery, timeoutMs) => {
-    if (!KNOWS_OWNER) unknownOwner = logUnowned;
-    if (!KNOWS_OWNER || hasOwnPolicy()) return execute(job, delivery, timeoutMs);
+    if (hasOwnPolicy()) return execute(job, delivery, timeoutMs);
+    if (HAS_FRAMES) marking.enable();
     return new Promise((resolve, reject) => {
       let isRunning = true;
       const owner = (error: Error): void => {

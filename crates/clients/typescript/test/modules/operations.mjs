@@ -23,6 +23,7 @@ if (LOGGER === 'throws') logger.info = () => null.field;
 if (LOGGER === 'silent') for (const level of ['log', 'info', 'warn', 'error']) console[level] = () => {};
 if (process.env.LOADS_SLOWLY) blockUntil(GO);
 if (process.env.NEVER_LOADS) await (print('loading')(''), appears(GO));
+if (process.env.REJECTS) void appears(GO).then(() => Promise.reject(new Error('the module has failed')));
 
 const client = new Client({ logger });
 const queue = client.messageQueue(QUEUE);
