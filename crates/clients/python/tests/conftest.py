@@ -160,6 +160,22 @@ def proxied(proxy):
         yield client
 
 
+@contextmanager
+def _running(worker):
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    try:
+        yield worker
+    finally:
+        worker.stop()
+        thread.join()
+
+
+def working(queue, **options):
+    """Runs the queue's jobs during a `with` block."""
+    return _running(queue.job_worker(**options))
+
+
 class Queue:
     """One interface for lane, FIFO and standard queues."""
 
@@ -183,16 +199,9 @@ class Queue:
         for future in [self.submit(value, lane) for value in values]:
             future.result(WAIT)
 
-    @contextmanager
     def working(self, handler, **options):
-        worker = self.api.worker(handler, **options, **({"group": "g"} if self.kind == "lane" else {}))
-        thread = threading.Thread(target=worker.run)
-        thread.start()
-        try:
-            yield worker
-        finally:
-            worker.stop()
-            thread.join()
+        group = {"group": "g"} if self.kind == "lane" else {}
+        return _running(self.api.worker(handler, **options, **group))
 
     def take(self, count):
         """Handles at least `count` messages, and returns all that were handled."""

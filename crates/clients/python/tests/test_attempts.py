@@ -5,8 +5,8 @@ import json
 import threading
 
 import pytest
-from conftest import WAIT, wait_until
-from test_job_functions import error_of, working
+from conftest import WAIT, wait_until, working
+from test_job_functions import error_of
 from test_work_command import Shop, each_mode
 
 from laneway import AsyncClient, Client, JobError, api

@@ -7,9 +7,9 @@ import sys
 import threading
 
 import pytest
-from conftest import WAIT, Queue, wait_until
+from conftest import WAIT, Queue, wait_until, working
 from test_batches import batches
-from test_job_functions import error_of, working
+from test_job_functions import error_of
 from test_work_command import Shop, pid_of
 
 import laneway

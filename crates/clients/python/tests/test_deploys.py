@@ -5,10 +5,9 @@ import threading
 import time
 
 import pytest
-from conftest import WAIT, wait_until
+from conftest import WAIT, wait_until, working
 from sim import Simulation, runs
 from sim_broker import Record
-from test_job_functions import working
 from test_job_prefetch import fill
 from test_work_command import Shop, each_mode, pid_of
 from test_worker_rules import many, states

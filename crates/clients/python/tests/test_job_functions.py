@@ -3,13 +3,12 @@ import dataclasses
 import json
 import threading
 import uuid
-from contextlib import contextmanager
 from datetime import date, datetime, timezone
 from decimal import Decimal
 
 import pydantic
 import pytest
-from conftest import WAIT, wait_until
+from conftest import WAIT, wait_until, working
 
 import laneway
 from laneway import api
@@ -31,18 +30,6 @@ NOON = datetime(2026, 1, 1, 12, tzinfo=timezone.utc)
 @pytest.fixture
 def queue(client, name):
     return client.message_queue(name)
-
-
-@contextmanager
-def working(queue, **options):
-    worker = queue.job_worker(**options)
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
-        yield worker
-    finally:
-        worker.stop()
-        thread.join()
 
 
 def error_of(handle):

@@ -5,10 +5,9 @@ import threading
 from collections import Counter
 
 import pytest
-from conftest import WAIT, wait_until
+from conftest import WAIT, wait_until, working
 from sim import Simulation, runs
 from sim_broker import Record
-from test_job_functions import working
 from test_worker_rules import many, states
 
 import laneway

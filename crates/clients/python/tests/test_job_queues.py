@@ -4,8 +4,8 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-from conftest import WAIT, wait_until
-from test_job_functions import error_of, working
+from conftest import WAIT, wait_until, working
+from test_job_functions import error_of
 
 from laneway import AsyncClient, AuthError, Client, Limits
 from laneway.testing import dev_broker

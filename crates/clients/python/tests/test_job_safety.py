@@ -7,8 +7,8 @@ import time
 from urllib.parse import parse_qsl
 
 import pytest
-from conftest import WAIT, forward, wait_until
-from test_job_functions import error_of, working
+from conftest import WAIT, forward, wait_until, working
+from test_job_functions import error_of
 from test_work_command import Shop
 
 import laneway

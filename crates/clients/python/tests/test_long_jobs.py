@@ -4,12 +4,11 @@ import asyncio
 import json
 import threading
 import time
-from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import date
 
 import pytest
-from conftest import WAIT, Proxy, wait_until
+from conftest import WAIT, Proxy, wait_until, working
 from test_work_command import Shop
 
 import laneway
@@ -59,18 +58,6 @@ def text_of(events):
     for event in events:
         text = "" if event.kind == "start" else text + (event.value if event.kind == "output" else "")
     return text
-
-
-@contextmanager
-def working(queue, **options):
-    worker = queue.job_worker(**options)
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
-        yield
-    finally:
-        worker.stop()
-        thread.join()
 
 
 @pytest.fixture(params=["broker", "inline"])

@@ -2,8 +2,8 @@ import asyncio
 import contextvars
 
 import pytest
-from conftest import WAIT, Queue, each_kind, wait_until
-from test_job_functions import error_of, working
+from conftest import WAIT, Queue, each_kind, wait_until, working
+from test_job_functions import error_of
 
 import laneway
 from laneway.testing import inline, record

@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
 import pytest
-from conftest import WAIT, wait_until
-from test_job_functions import error_of, working
+from conftest import WAIT, wait_until, working
+from test_job_functions import error_of
 
 import laneway
 

@@ -14,9 +14,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from conftest import WAIT, Queue, forward, free_port, wait_until
+from conftest import WAIT, Queue, forward, free_port, wait_until, working
 from test_batches import batches
-from test_job_functions import working
 from test_work_command import Shop, each_mode, error_of, pid_of
 
 import laneway

@@ -10,13 +10,12 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from conftest import WAIT, Queue
+from conftest import WAIT, Queue, working
 from opentelemetry import trace
 from postgres import postgres
 from sqlalchemy import NullPool, create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
-from test_job_functions import working
 
 import laneway
 from laneway import outbox_execute, outbox_insert

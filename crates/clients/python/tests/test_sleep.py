@@ -3,8 +3,7 @@
 import json
 
 import pytest
-from conftest import WAIT, wait_until
-from test_job_functions import working
+from conftest import WAIT, wait_until, working
 
 import laneway
 from laneway.testing import inline

@@ -12,11 +12,10 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pydantic
 import pytest
-from conftest import WAIT, Queue
+from conftest import WAIT, Queue, working
 from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, ConfigDict, Field
-from test_job_functions import working
 from typing_extensions import TypedDict
 from values import EDGES, examples, json_values, sample, strictly
 
