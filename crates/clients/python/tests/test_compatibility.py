@@ -68,6 +68,36 @@ def test_a_delivered_message_can_be_pickled_and_its_copy_fails_alone(client, kin
     ]
 
 
+def test_a_subclass_of_job_keeps_its_own_group():
+    class Assigned(laneway.Job):
+        def __init__(self):
+            self.group = "acme"
+            super().__init__()
+
+    class Computed(laneway.AsyncJob):
+        group = property(lambda self: "acme")
+
+    assert Assigned().group == Computed().group == laneway.Job(group="acme").group == "acme"
+    assert laneway.Job().group is None
+
+
+def test_a_subclass_of_message_can_skip_the_constructor_and_shape_its_copies():
+    class Bare(laneway.Message):
+        __slots__ = ("order",)
+
+        def __init__(self):
+            self.order = 17
+
+    class Connected(laneway.Message):
+        def __getstate__(self):
+            return vars(self) | {"connection": None}
+
+    (bare := Bare()).fail("no")
+    assert (str(bare.failure), copy.copy(bare).order) == ("no", 17)
+    (connected := Connected(1)).connection = object()
+    assert copy.copy(connected).connection is None
+
+
 def test_a_transaction_takes_an_integer_as_its_lane(client, name):
     queue = Queue(client, "lane", name)
     with client.transaction() as transaction:

@@ -89,6 +89,8 @@ class JobOptions(RetryOptions, total=False):
 class BaseJob(Generic[C]):
     """What the blocking and the asyncio `Job` share. `C` is the client."""
 
+    group: str | None = None
+    """Its tenant, or in a FIFO queue its group. Pass it on to a follow-up with `options(group=…)`."""
     _has_dropped_progress = False
     # Made by the first `memo` or `emit`.
     _memo_run: Run | None = None
@@ -114,8 +116,9 @@ class BaseJob(Generic[C]):
         """The attempt after which it becomes a dead letter, if the worker knows that."""
         self.workflow: str | None = None
         self.step: str | None = None
-        self.group = group
-        """Its tenant, or in a FIFO queue its group. Pass it on to a follow-up with `options(group=…)`."""
+        # A subclass may have a `group` of its own.
+        if group is not None:
+            self.group = group
         self.attempt = attempt
         """Counts deliveries from 1."""
         self.attributes = attributes or {}

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, SupportsIndex
 
 from . import _durations, _json
 from ._failures import Failure
@@ -57,6 +57,16 @@ class Flag:
         return self._is_set or event.wait(seconds)
 
 
+class _DefaultCopy:
+    """Copies as `value` would without `__copy__`, and so with a subclass's slots and `__getstate__`."""
+
+    def __init__(self, value: object) -> None:
+        self._value = value
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> Any:
+        return self._value.__reduce_ex__(protocol)
+
+
 class Message:
     """One delivery of a message. To test a handler, make one with `Message(data)`."""
 
@@ -98,11 +108,12 @@ class Message:
         # The worker's package imports this module.
         from ._worker.attempt import Attempt
 
-        return Attempt(self.attempt)
+        # A test's subclass may skip `__init__`.
+        return Attempt(getattr(self, "attempt", 1))
 
     def __copy__(self) -> Self:
-        twin = object.__new__(type(self))
-        vars(twin).update(vars(self), _attempt=copy.copy(self._attempt))
+        twin: Self = copy.copy(_DefaultCopy(self))  # type: ignore[assignment]
+        vars(twin)["_attempt"] = copy.copy(self._attempt)
         return twin
 
     @property
