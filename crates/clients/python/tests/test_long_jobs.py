@@ -4,6 +4,7 @@ import asyncio
 import json
 import threading
 import time
+from collections.abc import Awaitable, Coroutine
 from dataclasses import dataclass
 from datetime import date
 
@@ -370,3 +371,23 @@ def test_a_job_that_a_test_has_made_needs_no_broker():
         job.memo(str(number), int)
     with pytest.raises(laneway.DeadLetter, match="limit of 1000"):
         job.memo("more", pytest.fail)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "expected"),
+    [
+        (Awaitable[date], date(2027, 1, 5)),
+        (Coroutine[None, None, date], date(2027, 1, 5)),
+        ("asyncio.Future[date]", date(2027, 1, 5)),
+        (Awaitable[date] | date | None, date(2027, 1, 5)),
+        (Awaitable, "2027-01-05"),
+        ("asyncio.OnlyForTypeCheckers", "2027-01-05"),
+    ],
+)
+def test_a_memo_has_the_type_of_what_its_function_lets_it_await(annotation, expected):
+    def fetch() -> annotation:
+        return asyncio.sleep(0, date(2027, 1, 5))
+
+    first = laneway.AsyncJob()
+    assert asyncio.run(first.memo("day", fetch)) == expected
+    assert asyncio.run(laneway.AsyncJob(memos=first.memos).memo("day", fetch)) == expected

@@ -6,11 +6,12 @@ import functools
 import inspect
 import json
 import logging
-from collections.abc import Callable, Mapping
+import operator
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cached_property
 from inspect import Parameter
-from types import SimpleNamespace
-from typing import Any, cast, get_type_hints
+from types import SimpleNamespace, UnionType
+from typing import Any, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -96,13 +97,13 @@ def encode_memo(value: object) -> bytes:
 
 
 def typed_result(function: Callable[..., object], value: object) -> Any:
-    """A JSON value as the type that `function` is declared to return."""
+    """A JSON value as the type that `function` is declared to return, once that is awaited."""
     while isinstance(function, functools.partial):
         function = function.func
     try:
         annotation = function if inspect.isclass(function) else inspect.signature(function).return_annotation
-        kind = _resolve(function, annotation)
-    except (NameError, TypeError, ValueError):
+        kind = _checked(_awaited(_evaluate(function, annotation)))
+    except (AttributeError, NameError, TypeError, ValueError):
         return value
     try:
         return _convert(value, kind)
@@ -111,12 +112,28 @@ def typed_result(function: Callable[..., object], value: object) -> Any:
         raise TypeError(f"the result of {name!r} has the wrong type: {error}") from None
 
 
+def _awaited(kind: Any) -> Any:
+    origin, parts = get_origin(kind) or kind, get_args(kind)
+    if origin in (Union, UnionType):
+        return functools.reduce(operator.or_, map(_awaited, parts))
+    if inspect.isclass(origin) and issubclass(origin, Awaitable):
+        return parts[-1] if parts else Any
+    return kind
+
+
 def _resolve(function: Callable[..., object], annotation: object) -> Any:
+    return _checked(_evaluate(function, annotation))
+
+
+def _evaluate(function: Callable[..., object], annotation: object) -> Any:
     if annotation is Parameter.empty:
         return Any
     holder = SimpleNamespace(__annotations__={"value": annotation})
     names = getattr(inspect.unwrap(function), "__globals__", {})
-    kind = get_type_hints(holder, names, include_extras=True)["value"]
+    return get_type_hints(holder, names, include_extras=True)["value"]
+
+
+def _checked(kind: Any) -> Any:
     # Raises `TypeError` for a type that JSON cannot tell apart, such as a union of two dataclasses.
     msgspec.json.Decoder(kind)
     return kind
