@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import threading
 from contextlib import closing
 
+import aiohttp
 import pytest
 from conftest import WAIT, Proxy, Queue, each_kind, wait_until
 from test_overlap import is_receive
@@ -118,3 +120,26 @@ def test_the_commands_queues_share_a_client(tmp_path, url, client, name):
     (tmp_path / "two.py").write_text(TWO_QUEUES)
     with shop.working("two"):
         assert shop.send("clients").result(WAIT) == [1, 2]
+
+
+@pytest.mark.parametrize("tool", ["records", "replays"])
+def test_a_poll_gets_its_response_through_a_tool_that_reads_it_first(client, name, monkeypatch, caplog, tool):
+    async def intercept(*args, **options):
+        if "x-laneway-heartbeat" in (options.get("headers") or {}):
+            polling.set()
+        response = await request(*args, **options)
+        body = await response.read()
+        if tool == "replays":
+            response.content = asyncio.StreamReader()
+            response.content.feed_data(body)
+            response.content.feed_eof()
+        return response
+
+    queue, request = Queue(client, "standard", name), aiohttp.ClientSession._request
+    polling, attempts = threading.Event(), []
+    monkeypatch.setattr(aiohttp.ClientSession, "_request", intercept)
+    with queue.working(lambda message: attempts.append(message.attempt)):
+        assert polling.wait(WAIT)
+        queue.fill([1])
+        assert wait_until(lambda: attempts) == [1]
+    assert not caplog.records
