@@ -185,6 +185,26 @@ def test_a_frozen_chord_sends_its_callback_once_in_each_run(alone, monkeypatch, 
         assert alone.counts()["visible"] == 3 * run + 3
 
 
+def test_a_chord_that_is_a_repeated_callback_still_sends_its_own(alone, monkeypatch):
+    backend, echo = alone.app.backend, alone.task("echo")
+    inner = chord([echo.s(), echo.s()], alone.task("total").s())
+    header = inner.freeze().parent
+    first = Context(id="first", group=f"{header.id}-outer", group_index=0, chord=inner)
+    members = [Context(id=header[at].id, group=header.id, group_index=at, chord=inner.body) for at in (0, 1)]
+    backend.set_chord_size(first.group, 1)
+    # The workers die before the first chord's clean-up, and before the second chord's callback.
+    with monkeypatch.context() as patch:
+        patch.setattr("laneway.celery._chords.Chord.finish", lambda *_: None)
+        backend.on_chord_part_return(first, "SUCCESS", 1)
+        patch.setattr("laneway.celery._chords.Chord._read", lambda _: None)
+        for member in members:
+            backend.on_chord_part_return(member, "SUCCESS", 1)
+    assert alone.counts()["visible"] == 2
+    for request in (first, members[1]):
+        backend.on_chord_part_return(request, "SUCCESS", 1)
+    assert alone.counts()["visible"] == 3
+
+
 def test_any_process_can_wait_for_a_result_without_polling(site, proxy):
     gate, states = site.folder / "gate", []
     sent = site.task("report_progress").delay(str(gate))

@@ -57,6 +57,10 @@ def sending_once(name: str) -> Iterator[None]:
         _once.reset(token)
 
 
+def is_sending_once() -> bool:
+    return _once.get(None) is not None
+
+
 class Delivery(kombu.Message):  # type: ignore[misc]
     consumer: Consumer
     stored: Message

@@ -54,10 +54,12 @@ class Chord:
             return self._results.commit([count, write])
         return self._session.post(*self._session.commit_request([count, write, *more]))
 
-    def reopen(self) -> None:
+    def reopen(self, may_be_repeat: bool) -> None:
         """A frozen chord keeps its id. Applying it again after its end starts another run."""
         (counter,) = self._session.operate([operation("get", self._counter)])
-        if counter.get("value") in (_COMPLETE, _FINISHED) and (version := self.finish(counter["version"])):
+        # A repeat sends no members, so it must leave a complete run to send its callback.
+        ended = (_FINISHED,) if may_be_repeat else (_COMPLETE, _FINISHED)
+        if counter.get("value") in ended and (version := self.finish(counter["version"])):
             expiry = lasting(self._seconds)
             reset = operation("put", self._counter, value=0, expect=version, required=True, **expiry)
             run = operation("put", self._prefix + "run", value=new_id(), **expiry)
