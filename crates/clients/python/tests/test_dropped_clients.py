@@ -94,6 +94,24 @@ def test_a_finalizer_can_use_the_client_that_is_collected_with_it(url, name):
     assert len(sent) == 1
 
 
+def test_a_finalizer_that_closes_its_client_waits_for_the_submits(client, proxy, name):
+    program = """
+class Service:
+    def __del__(self):
+        self.client.close()
+
+service = Service()
+service.client, service.cycle = laneway.Client(url), service
+sent = service.client.lane_queue(name).submit(1)
+del service
+gc.collect()
+assert sent.done()
+"""
+    proxy.fail_once("/push", lambda _: (503, b""))
+    run(program, proxy.url, name)
+    assert client.lane_queue(name).info()["totals"]["total"] == 1
+
+
 @pytest.mark.usefixtures("short_polls")
 def test_handles_and_workers_outlive_the_variable_of_their_client(url, name):
     def double(job, number: int):

@@ -32,8 +32,12 @@ class Closer:
     def _is_done(self) -> bool:
         return self._backend[0].loop.is_closed()
 
-    def unregister(self) -> None:
-        atexit.unregister(self._at_exit)
+    def on_close(self) -> None:
+        """For the client's `close`. If a `__del__` calls that, the client has already lost its backend."""
+        if self._client() or os.getpid() != self._pid:
+            atexit.unregister(self._at_exit)
+        elif not self._backend[0].is_current:
+            self._close()
 
     def _on_collected(self, _: object) -> None:
         """Runs in any thread, and under any lock, so it must not wait."""
@@ -52,7 +56,7 @@ class Closer:
             if not self._is_done:
                 thread.run(client.close())
                 thread.close()
-                self.unregister()
+                atexit.unregister(self._at_exit)
 
     def _at_exit(self) -> None:
         if client := self._client():

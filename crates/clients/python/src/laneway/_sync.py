@@ -290,7 +290,7 @@ class Client:
         """
         closers, self._closers = self._closers, []
         for closer in closers:
-            closer.unregister()
+            closer.on_close()
         self._exit_client = None
         pid = os.getpid()
         # Handlers that are still running may use the client meanwhile.

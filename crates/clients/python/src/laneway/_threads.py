@@ -115,6 +115,10 @@ class LoopThread:
         self._lock = threading.RLock()
         self._is_closed = False
 
+    @property
+    def is_current(self) -> bool:
+        return threading.current_thread() is self._thread
+
     def _run_loop(self) -> None:
         with own_running_loop():
             self.loop.run_forever()
@@ -124,7 +128,7 @@ class LoopThread:
         if self._thread.ident is None:
             with self._lock:
                 return self.loop.run_until_complete(coroutine)
-        if threading.current_thread() is self._thread:
+        if self.is_current:
             coroutine.close()
             raise RuntimeError("a future's callback cannot call the client, whose thread it would block")
         with self._lock:
