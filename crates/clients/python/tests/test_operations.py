@@ -215,6 +215,27 @@ def test_a_containers_first_process_stops_while_it_loads_its_modules(shop):
     subprocess.run(words, cwd=shop.folder, env=shop.environment, timeout=WAIT, check=True)
 
 
+def test_a_containers_first_process_lets_a_modules_handler_call_the_previous_one(shop):
+    module = """
+import pathlib, signal
+from jobs import *
+
+def on_sigterm(*args):
+    if callable(previous):
+        previous(*args)
+    pathlib.Path("flushed").touch()
+
+previous = signal.signal(signal.SIGTERM, on_sigterm)
+queue.job(name="stop")(lambda job: os.kill(int(os.environ["PID"]), signal.SIGTERM))
+"""
+    (shop.folder / "chains.py").write_text(module)
+    shop.send("stop")
+    code = "import os, laneway.__main__ as command; os.environ['PID'] = str(os.getpid())"
+    words = [sys.executable, "-c", f"{code}; os.getpid = lambda: 1; command.main()", "work", "chains"]
+    subprocess.run(words, cwd=shop.folder, env=shop.environment, timeout=WAIT, check=True)
+    assert (shop.folder / "flushed").exists()
+
+
 def test_a_child_that_crashes_keeps_all_lines_of_its_log(shop):
     with shop.working("jobs", "--processes=1", "--queue", shop.name):
         error_of(job := shop.send("crash"))

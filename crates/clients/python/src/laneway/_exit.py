@@ -22,9 +22,12 @@ _RELEASED_EXIT_SECONDS = 0.05
 @contextlib.contextmanager
 def on_sigterm_as_init() -> Iterator[None]:
     """A container's first process gets no signal that it has no handler for, and would go on to run jobs."""
+    is_loading = True
 
     def leave(*_: object) -> None:
-        sys.exit(0)
+        # A module's own handler may call this one later, and must then go on.
+        if is_loading:
+            sys.exit(0)
 
     is_main = threading.current_thread() is threading.main_thread()
     if os.getpid() == 1 and is_main and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
@@ -32,6 +35,7 @@ def on_sigterm_as_init() -> Iterator[None]:
     try:
         yield
     finally:
+        is_loading = False
         if signal.getsignal(signal.SIGTERM) is leave:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
