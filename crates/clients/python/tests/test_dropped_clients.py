@@ -38,7 +38,9 @@ def drop_clients():
 
 
 def run(program, url, name):
-    command = [sys.executable, "-W", "error::ResourceWarning", "-c", PRELUDE + program, url, name]
+    # From 3.12, Python warns of a fork beside threads.
+    flags = ["-Werror::ResourceWarning", "-Wignore:This process:DeprecationWarning"]
+    command = [sys.executable, *flags, "-c", PRELUDE + program, url, name]
     done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT)
     assert (done.returncode, done.stderr) == (0, "")
 
