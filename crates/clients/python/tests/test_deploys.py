@@ -5,7 +5,7 @@ import threading
 import time
 
 import pytest
-from conftest import WAIT, wait_until, working
+from conftest import WAIT, Queue, wait_until, working
 from sim import Simulation, runs
 from sim_broker import Record
 from test_job_prefetch import fill
@@ -61,6 +61,27 @@ def leave():
     pathlib.Path("leaving").touch()
     while not os.path.exists("leave"):
         time.sleep(0.02)
+"""
+
+FAREWELL = """
+from concurrent.futures import ThreadPoolExecutor
+from jobs import *
+
+laneway._exit._EXIT_SECONDS = 30
+uploads, last = [], laneway.Client(os.environ["PROXY"]).lane_queue(queue.name + "-last")
+atexit.register(lambda: last.submit(uploads))
+
+@queue.job
+def upload(job):
+    def finish():
+        while not job.cancelled:
+            time.sleep(0.02)
+        time.sleep(0.3)
+        uploads.append("done")
+
+    ThreadPoolExecutor().submit(finish)
+    job.progress(os.getpid())
+    time.sleep(600)
 """
 
 
@@ -130,6 +151,18 @@ def test_a_unique_job_is_not_ready_before_the_exit_functions_and_the_process_hav
     wait_until(lambda: progress_of(job) == ("ready", 0))
     [_, release] = [each.json for each in proxy.requests if each.path.endswith("/release")]
     assert release["receipts"][0]["delay"] == 1
+
+
+def test_exit_functions_before_a_release_follow_the_threads_and_can_submit(shop, proxy):
+    (shop.folder / "farewell.py").write_text(FAREWELL)
+    shop.environment["PROXY"] = proxy.url
+    proxy.fail_once("/push", lambda _: (503, b""))
+    last = Queue(shop.client, "lane", f"{shop.name}-last")
+    upload = shop.client.message_queue(shop.name).declare("upload")(lambda: None)
+    with shop.working("farewell", "--shutdown-timeout=0", "--cancel-timeout=0"):
+        pid_of(upload.options(unique_key="one").send())
+    assert last.stored() == 1
+    assert last.take(1)[0].data == ["done"]
 
 
 @each_mode

@@ -9,14 +9,17 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 
+from ._threads import run_exit_functions
 from ._worker import AsyncWorker
 
 # The time that the interpreter gets to reach its exit handlers by itself.
 _EXIT_SECONDS = 1.0
 # The same after those handlers, when another worker may be starting a job that still runs here.
 _RELEASED_EXIT_SECONDS = 0.05
+_POLL_SECONDS = 0.01
 
 
 @contextlib.contextmanager
@@ -81,10 +84,11 @@ class Exit:
 
     def run_handlers(self) -> None:
         """Runs the `atexit` functions early. As at the exit, they get the main thread and see no loop."""
+        _wait_for_programs_threads()
         self._seconds, loop = _RELEASED_EXIT_SECONDS, asyncio.get_running_loop()
         asyncio._set_running_loop(None)
         try:
-            atexit._run_exitfuncs()
+            run_exit_functions()
         finally:
             asyncio._set_running_loop(loop)
 
@@ -96,9 +100,19 @@ class Exit:
         timer.start()
 
 
+def _wait_for_programs_threads() -> None:
+    """As the interpreter would. Daemons count too, because a job's executor starts its threads as such."""
+    deadline = time.monotonic() + _EXIT_SECONDS
+    while time.monotonic() < deadline and any(
+        each is not threading.current_thread() and not each.name.startswith("laneway")
+        for each in threading.enumerate()
+    ):
+        time.sleep(_POLL_SECONDS)
+
+
 def _force(status: int) -> None:
     try:
-        atexit._run_exitfuncs()
+        run_exit_functions()
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()
     finally:

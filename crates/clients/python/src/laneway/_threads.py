@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import contextvars
 import inspect
@@ -88,9 +89,19 @@ class _Call(Generic[T]):
         return self._task.result()
 
 
+_has_run_exit_functions = False
+
+
+def run_exit_functions() -> None:
+    """Runs them before the interpreter would. It does not call those that they register."""
+    global _has_run_exit_functions
+    _has_run_exit_functions = True
+    atexit._run_exitfuncs()
+
+
 def is_at_exit() -> bool:
     main = threading.main_thread()
-    return threading.current_thread() is main and not main.is_alive()
+    return _has_run_exit_functions or (threading.current_thread() is main and not main.is_alive())
 
 
 def is_refused_at_exit(error: RuntimeError) -> bool:
