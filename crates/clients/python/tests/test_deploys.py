@@ -1,8 +1,10 @@
 """What stops, exits and pauses do to the jobs that a worker holds."""
 
+import asyncio
 import signal
 import threading
 import time
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from conftest import WAIT, Queue, wait_until, working
@@ -13,6 +15,7 @@ from test_work_command import Shop, each_mode, pid_of
 from test_worker_rules import many, states
 
 import laneway
+from laneway._exit import release_together
 
 pytestmark = pytest.mark.usefixtures("short_polls")
 
@@ -226,3 +229,17 @@ def test_that_holds_for_a_child_process_too(shop):
     with shop.working("jobs", "--processes=1"):
         wait_until(lambda: not any(queue.info()["approximate"][each] for each in ("visible", "inFlight")))
     assert len((shop.folder / "started").read_text()) == 60
+
+
+def test_the_exit_functions_run_outside_any_task():
+    """Python 3.14 keeps the current task by thread, and lets no other loop's task run beside it."""
+
+    async def main():
+        dispatcher = Mock(running_jobs=["exclusive"])
+        worker = Mock(_dispatcher=dispatcher, _hold_running_jobs=AsyncMock())
+        release_together([worker], lambda: tasks.append(asyncio.current_task()))
+        await worker._before_exit()
+
+    tasks = []
+    asyncio.run(main())
+    assert tasks == [None]

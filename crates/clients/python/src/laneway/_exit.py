@@ -53,6 +53,15 @@ def release_together(
     """
     remaining, is_last = len(workers), asyncio.Event()
 
+    def release_exclusive_jobs() -> None:
+        try:
+            # This logs their failures while an error tracker still runs. The requests need the loop.
+            for worker in workers:
+                worker._dispatcher.abandon_jobs(with_exclusive=True)
+            before_release()
+        finally:
+            is_last.set()
+
     async def arrive() -> None:
         nonlocal remaining
         remaining -= 1
@@ -67,10 +76,9 @@ def release_together(
                 worker._dispatcher.abandon_jobs(with_exclusive=False)
             if any(each._dispatcher.running_jobs for each in workers):
                 await asyncio.gather(*(each._hold_running_jobs() for each in workers))
-                # This logs their failures while an error tracker still runs. The requests need the loop.
-                for worker in workers:
-                    worker._dispatcher.abandon_jobs(with_exclusive=True)
-                before_release()
+                # Outside any task, or Python 3.14 would hang in an exit function's `asyncio.run`.
+                asyncio.get_running_loop().call_soon(release_exclusive_jobs)
+                await is_last.wait()
         finally:
             is_last.set()
 
