@@ -1,7 +1,8 @@
 //! One connection to a job's events, and the keys of its memos. All need feature level 9.
 
-use laneway_wire::workflows::{JobEvent, JobMemoPage};
+use laneway_wire::workflows::{JobEvent, JobEventKind, JobMemoPage};
 use reqwest::{Response, StatusCode};
+use serde::Deserialize;
 
 use super::{JOBS, path};
 use crate::path::push_given;
@@ -61,17 +62,15 @@ impl JobEventStream {
             while let Some(length) = self.text[self.start..].iter().position(|byte| *byte == b'\n') {
                 let line = &self.text[self.start..][..length];
                 self.start += length + 1;
-                // This skips the kinds of a later release, like the lines without data.
-                if let Some(Ok(event)) = line.strip_prefix(b"data:").map(serde_json::from_slice) {
-                    return Ok(Some(event));
+                match decode(line) {
+                    Ok(None) => {}
+                    Ok(event) => return Ok(event),
+                    Err(error) => return Err(self.bad_answer(format!("an event is malformed: {error}"))),
                 }
             }
             self.text.drain(..std::mem::take(&mut self.start));
             if self.text.len() > LINE_BYTES_MAX {
-                return Err(ClientError::BadAnswer {
-                    status: self.response.status().as_u16(),
-                    reason: format!("an event has more than {LINE_BYTES_MAX} bytes"),
-                });
+                return Err(self.bad_answer(format!("an event has more than {LINE_BYTES_MAX} bytes")));
             }
             let chunk = self.response.chunk().await;
             let Some(chunk) = chunk.map_err(|error| self.client.failed(&error))? else {
@@ -79,5 +78,43 @@ impl JobEventStream {
             };
             self.text.extend_from_slice(&chunk);
         }
+    }
+
+    fn bad_answer(&self, reason: String) -> ClientError {
+        let status = self.response.status().as_u16();
+        ClientError::BadAnswer { status, reason }
+    }
+}
+
+/// `None` for a line without data, and for an event of a kind that a later release has added.
+fn decode(line: &[u8]) -> serde_json::Result<Option<JobEvent>> {
+    #[derive(Deserialize)]
+    struct Kind {
+        kind: String,
+    }
+    let Some(data) = line.strip_prefix(b"data:") else {
+        return Ok(None);
+    };
+    serde_json::from_slice(data).map(Some).or_else(|error| {
+        let Kind { kind } = serde_json::from_slice(data)?;
+        kind.parse::<JobEventKind>().map_or(Ok(None), |_| Err(error))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_without_data_and_unknown_kinds_are_skipped() {
+        let kind = |line: &str| decode(line.as_bytes()).map(|event| event.map(|it| it.kind)).ok();
+        assert_eq!(
+            kind(r#"data: {"id":"1","kind":"end"}"#),
+            Some(Some(JobEventKind::End))
+        );
+        assert_eq!(kind(": alive"), Some(None));
+        assert_eq!(kind(r#"data: {"id":"1","kind":"later"}"#), Some(None));
+        assert_eq!(kind(r#"data: {"id":"1","kind":"end","state":7}"#), None);
+        assert_eq!(kind(r#"data: {"id":"#), None);
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::handle::UNSENT_PAUSE;
 use crate::failover::Backoff;
-use crate::{Client, Cluster, JobEventStream, JobHandle, LanewayError};
+use crate::{Client, ClientError, Cluster, JobEventStream, JobHandle, LanewayError};
 
 /// The broker sends a comment every five seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -49,13 +49,17 @@ impl Follower {
                 self.has_ended = self.stream.is_none();
                 continue;
             };
-            if let Ok(Some(event)) = stream.next().await {
-                self.after = Some(event.id.clone());
-                self.has_ended = event.kind == JobEventKind::End;
-                return Ok(Some((event, self)));
+            match stream.next().await {
+                Ok(Some(event)) => {
+                    self.after = Some(event.id.clone());
+                    self.has_ended = event.kind == JobEventKind::End;
+                    return Ok(Some((event, self)));
+                }
+                // Another connection would bring the same event.
+                Err(error @ ClientError::BadAnswer { .. }) => return Err(error.into()),
+                // The next connection says whether this lasts.
+                Ok(None) | Err(_) => self.stream = None,
             }
-            // The next connection says whether this lasts.
-            self.stream = None;
             sleep(backoff.next_pause()).await;
         }
         Ok(None)
