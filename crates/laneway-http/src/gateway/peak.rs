@@ -80,9 +80,11 @@ pub(crate) fn transaction(gateway: &Gateway, body_bytes: usize, pushes: &[PushIt
     let content = content_bytes(pushes).max(body_bytes as u64);
     let messages = beside_content(&gateway.node, pushes, count_lanes(pushes)) * 9 / 8;
     let likely = 5 * content + messages + others as u64 * KEY_WRITE_BYTES;
-    // The real peak varies with timing.
+    with_margin_for_timing(gateway.node.memory().plan().limit, likely)
+}
+
+fn with_margin_for_timing(limit: ProcessLimit, likely: u64) -> Peak {
     let mut highest = likely + likely / 5;
-    let limit = gateway.node.memory().plan().limit;
     if !limit.is_configured {
         // The longest transactions stay below this estimate, so ask only for the room of an idle process.
         highest = highest.min(limit.bytes / 6 * 5);
@@ -156,5 +158,15 @@ mod tests {
             assert!(highest(false) >= measured * MIB, "{lanes} lanes");
             assert_eq!(highest(true), estimate * MIB);
         }
+    }
+
+    #[test]
+    fn longest_transaction_asks_only_for_the_room_of_an_idle_process_under_a_detected_limit() {
+        let highest = |is_configured, likely| {
+            let bytes = 240 * MIB;
+            with_margin_for_timing(ProcessLimit { bytes, is_configured }, likely * MIB).highest / MIB
+        };
+        assert_eq!([highest(false, 100), highest(false, 180)], [120, 200]);
+        assert_eq!([highest(true, 100), highest(true, 180)], [120, 216]);
     }
 }
