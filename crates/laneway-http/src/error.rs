@@ -263,6 +263,11 @@ impl ApiError {
         }
     }
 
+    pub(crate) fn with_note(mut self, note: &str) -> Self {
+        self.message = format!("{} ({note})", self.message);
+        self
+    }
+
     pub(crate) fn code(&self) -> &'static str {
         self.code
     }

@@ -184,13 +184,6 @@ impl BodyReader {
         result
     }
 
-    fn check_size(&self, bytes: usize) -> Result<(), ApiError> {
-        if bytes > self.body_bytes_max {
-            return Err(ApiError::payload_too_large(self.body_bytes_max));
-        }
-        self.check_fits(bytes)
-    }
-
     /// Replaces a gzip body by its content, to which the limits apply.
     async fn gunzip(&self, received: &mut Received) -> Result<(), ApiError> {
         let compressed = std::mem::take(&mut received.bytes);
@@ -210,7 +203,7 @@ impl BodyReader {
         let mut length = 0;
         while std::io::copy(&mut decoder.by_ref().take(GZIP_STEP_BYTES), &mut decoded).map_err(corrupt)? > 0 {
             let before = std::mem::replace(&mut length, decoded.as_ref().len());
-            self.check_size(length)?;
+            self.check_part(length)?;
             if length > SMALL_BYTES_MAX {
                 self.extend_turn(&mut received.held, length, length).await?;
             }
@@ -260,7 +253,7 @@ impl BodyReader {
             };
             let Ok(data) = frame.into_data() else { continue };
             length += data.len();
-            self.check_size(length)?;
+            self.check_part(length)?;
             if length > announced.max(SMALL_BYTES_MAX)
                 && !is_slow
                 && Box::pin(self.extend_turn(&mut held, length, length)).await?
@@ -570,6 +563,28 @@ mod tests {
                 .0,
             413
         );
+    }
+
+    #[tokio::test]
+    async fn refusal_of_a_body_of_unknown_size_says_that_its_figures_are_for_a_part() {
+        let reader = BodyReader::new(&HttpConfig::default(), &MemoryAccount::new(4 << 20));
+        let text = vec![b' '; 8 << 20];
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        std::io::Write::write_all(&mut gzip, &text).unwrap();
+        for (name, value, body, is_part) in [
+            (header::CONTENT_ENCODING, "gzip", gzip.finish().unwrap(), true),
+            (header::TRANSFER_ENCODING, "chunked", text.clone(), true),
+            (header::CONTENT_LENGTH, "8388608", text, false),
+        ] {
+            let headers = HeaderMap::from_iter([(name, value.parse().unwrap())]);
+            let error = reader.read(&headers, body.into(), false).await.unwrap_err();
+            let (status, _, message) = error.parts();
+            assert_eq!(
+                (status, message.contains("may need more")),
+                (413, is_part),
+                "{message}"
+            );
+        }
     }
 
     #[tokio::test]

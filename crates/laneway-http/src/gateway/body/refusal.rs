@@ -10,6 +10,28 @@ use crate::gateway::peak;
 const MIB: u64 = 1 << 20;
 
 impl BodyReader {
+    pub(super) fn check_size(&self, bytes: usize) -> Result<(), ApiError> {
+        self.check_limit(bytes)?;
+        self.check_fits(bytes)
+    }
+
+    /// For the first bytes of a chunked or compressed body, whose whole size is unknown.
+    pub(super) fn check_part(&self, bytes: usize) -> Result<(), ApiError> {
+        self.check_limit(bytes)?;
+        self.check_fits(bytes).map_err(|error| {
+            error.with_note(&format!(
+                "these figures are for the first {bytes} bytes, and the whole body may need more"
+            ))
+        })
+    }
+
+    fn check_limit(&self, bytes: usize) -> Result<(), ApiError> {
+        if bytes > self.body_bytes_max {
+            return Err(ApiError::payload_too_large(self.body_bytes_max));
+        }
+        Ok(())
+    }
+
     pub(super) fn check_peak(&self, peak: u64) -> Result<(), ApiError> {
         let plan = self.memory.plan();
         if peak > plan.small_peak && peak > plan.peak_max(self.memory.stored_bytes()) {
