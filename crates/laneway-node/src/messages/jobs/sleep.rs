@@ -1,9 +1,8 @@
 //! Putting running jobs to sleep. The leader copies their messages to the lane of scheduled ones.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, Due, Requeue, RequeueTo};
 use laneway_core::internal::jobs::{Sleep, SleepCopy, SleepError};
@@ -12,6 +11,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
+use super::by_partition::{Part, PartReply, Results};
 use super::settling::{Extras, Settling};
 use crate::api::RequestError;
 use crate::budget;
@@ -21,9 +21,6 @@ use crate::messages::{
     Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, SettleRequest, validate,
 };
 use crate::routing::{AtLeader, RetryDeadline, Route};
-
-type Results = Vec<Result<(), SettleError>>;
-type Slept = Vec<Result<(), SleepError>>;
 
 impl Messages {
     /// Lets the job of each receipt sleep for so many seconds, and returns the results in request order. It
@@ -73,55 +70,21 @@ impl Messages {
         let calls_max = pending.len().min(self.router.partition_ids().len()).max(1);
         let grant = budget::reserve(call_bytes..=call_bytes * calls_max as u64).await?;
         let calls_max = usize::try_from(grant.bytes() / call_bytes).unwrap_or(1);
-        let mut all = vec![Err(SettleError::Malformed); sleeps.len()];
-        let mut failures = Vec::new();
-        let mut all_failed = true;
-        while !pending.is_empty() {
-            let table = self.router.slots();
-            let mut parts: BTreeMap<Route, Vec<(usize, Receipt)>> = BTreeMap::new();
-            for item in std::mem::take(&mut pending) {
-                let route = table.route(item.1.position.lane.slot());
-                if parts.len() < calls_max || parts.contains_key(&route) {
-                    parts.entry(route).or_default().push(item);
-                } else {
-                    pending.push(item);
+        let (queue, all) = (&*queue, vec![Err(SettleError::Malformed); sleeps.len()]);
+        let slept = self.by_partition(all, pending, calls_max, |route, part: Part| {
+            Box::pin(async move {
+                if let Err(error) = self.log_before_sleep(queue, logs, route, &part).await? {
+                    return Some(Err(error));
                 }
-            }
-            let mut calls = Vec::new();
-            for (route, part) in &parts {
                 let request = SleepJobs {
                     queue: queue.queue_id(),
                     sleeps: part.iter().map(|(at, it)| (*it, sleeps[*at].1)).collect(),
                     bytes_max: call_bytes.min(MOVE_BYTES_MAX),
                 };
-                let queue = &*queue;
-                calls.push(Box::pin(async move {
-                    if let Err(error) = self.log_before_sleep(queue, logs, *route, part).await? {
-                        return Some(Err(error));
-                    }
-                    self.sleep_at(*route, request).await
-                }));
-            }
-            let replies = join_all(calls).await;
-            for (part, reply) in parts.into_values().zip(replies) {
-                match reply {
-                    None => pending.extend(part),
-                    Some(Ok(results)) => {
-                        all_failed = false;
-                        for ((index, _), result) in part.into_iter().zip(results) {
-                            all[index] = result.map_err(|why| refusal(&queue, why));
-                        }
-                    }
-                    Some(Err(error)) => {
-                        for (index, _) in part {
-                            all[index] = Err(SettleError::Failed(error.clone()));
-                        }
-                        failures.push(error);
-                    }
-                }
-            }
-        }
-        Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
+                self.sleep_at(queue, route, request).await
+            })
+        });
+        slept.await
     }
 
     /// A sleep has a command of its own, so its logs travel in a settle without receipts.
@@ -151,13 +114,17 @@ impl Messages {
         Some(self.settle_part(&settling, route, part).await?.map(drop))
     }
 
-    /// `None` if the partition was split, and the caller must route again.
-    async fn sleep_at(&self, route: Route, request: SleepJobs) -> Option<Result<Slept, Error>> {
+    async fn sleep_at(&self, queue: &Queue, route: Route, request: SleepJobs) -> PartReply {
         let mut backoff = RetryDeadline::new(&self.replicas.limits);
         let mut unknown = None;
         loop {
             let error = match self.router.at_route(route, request.clone()).await {
-                Ok(MessageReply::Slept(results)) => return Some(Ok(results)),
+                Ok(MessageReply::Slept(results)) => {
+                    let results = results
+                        .into_iter()
+                        .map(|it| it.map_err(|why| refusal(queue, why)));
+                    return Some(Ok(results.collect()));
+                }
                 Ok(other) => Error::of_reply(&other),
                 Err(error) if self.router.await_new_route(&error).await => return None,
                 Err(error) => Error::from(error.into_error()),

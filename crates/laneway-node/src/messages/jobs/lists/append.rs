@@ -5,7 +5,6 @@ use std::iter::once;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::jobs::{Append, AppendError, ListKind, MEMOS_MAX, OUTPUT_BYTES_MAX};
@@ -16,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Entry, Run, Span};
 use crate::api::RequestError;
+use crate::messages::jobs::by_partition::{Part, PartReply, Results};
 use crate::messages::jobs::errors::failed;
 use crate::messages::jobs::records::{RESULT_BYTES_MAX, Response};
 use crate::messages::leader::Leader;
@@ -29,8 +29,6 @@ const SPANS_MAX: usize = 32_768;
 
 /// No stored entry is larger, even encrypted.
 pub(super) const ENTRY_BYTES_MAX: u64 = (RESULT_BYTES_MAX + 10 * SPANS_MAX + (4 << 10)) as u64;
-
-type Results = Vec<Result<(), SettleError>>;
 
 /// Entries for one list of a running job.
 #[derive(Clone, Debug)]
@@ -54,59 +52,37 @@ impl Messages {
     }
 
     async fn append_in(&self, queue: Arc<Queue>, items: &[NewEntries]) -> Result<Results, Error> {
-        let (mut all, mut pending) = (vec![Ok(()); items.len()], Vec::new());
+        let (mut all, mut sealed) = (vec![Ok(()); items.len()], BTreeMap::new());
         for (index, item) in items.iter().enumerate() {
             match self.seal_entries(&queue, item) {
-                Ok(sealed) => pending.push((index, sealed)),
+                Ok(item) => drop(sealed.insert(index, item)),
                 Err(error) => all[index] = Err(error),
             }
         }
-        let bytes = pending.iter().flat_map(|(_, item)| &item.entries).map(Bytes::len);
+        let bytes = sealed.values().flat_map(|item| &item.entries).map(Bytes::len);
         let size = ((Slot(0), ""), bytes.sum::<usize>() as u64);
         let _reserved = self.quotas.admit_send(&queue, once(size)).await?;
-        let (mut failures, mut all_failed) = (Vec::new(), true);
-        while !pending.is_empty() {
-            let (table, mut parts) = (self.router.slots(), BTreeMap::<Route, Vec<_>>::new());
-            for item in pending.drain(..) {
-                let route = table.route(item.1.receipt.position.lane.slot());
-                parts.entry(route).or_default().push(item);
-            }
-            let mut calls = Vec::new();
-            for (route, part) in &parts {
-                let items = part.iter().map(|(_, item)| item.clone()).collect();
-                let queue = queue.queue_id();
-                calls.push(Box::pin(self.append_by(*route, AppendEntries { queue, items })));
-            }
-            let replies = join_all(calls).await;
-            for (part, reply) in parts.into_values().zip(replies) {
-                match reply {
-                    None => pending.extend(part),
-                    Some(Ok(results)) => {
-                        all_failed = false;
-                        for ((index, item), result) in part.into_iter().zip(results) {
-                            all[index] = result.map_err(|why| refusal(item.kind, why));
-                        }
-                    }
-                    Some(Err(error)) => {
-                        for (index, _) in part {
-                            all[index] = Err(SettleError::Failed(error.clone()));
-                        }
-                        failures.push(error);
-                    }
-                }
-            }
-        }
-        Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
+        let pending = sealed
+            .iter()
+            .map(|(index, item)| (*index, item.receipt))
+            .collect();
+        let appended = self.by_partition(all, pending, usize::MAX, |route, part: Part| {
+            let items = part.iter().map(|(index, _)| sealed[index].clone()).collect();
+            let queue = queue.queue_id();
+            Box::pin(self.append_by(route, AppendEntries { queue, items }))
+        });
+        appended.await
     }
 
-    /// `None` if the partition was split, and the caller must route again.
-    async fn append_by(
-        &self,
-        route: Route,
-        request: AppendEntries,
-    ) -> Option<Result<Vec<Result<(), AppendError>>, Error>> {
+    async fn append_by(&self, route: Route, request: AppendEntries) -> PartReply {
+        let kinds = Vec::from_iter(request.items.iter().map(|item| item.kind));
         Some(match self.router.at_route(route, request).await {
-            Ok(MessageReply::Appended(results)) => Ok(results),
+            Ok(MessageReply::Appended(results)) => {
+                let results = results.into_iter().zip(kinds);
+                Ok(Vec::from_iter(
+                    results.map(|(it, kind)| it.map_err(|why| refusal(kind, why))),
+                ))
+            }
             Ok(other) => Err(Error::of_reply(&other)),
             Err(error) if self.router.await_new_route(&error).await => return None,
             Err(error) => Err(error.into_error().into()),
