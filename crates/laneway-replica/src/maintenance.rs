@@ -411,24 +411,30 @@ impl Maintainer {
         }
     }
 
-    /// Keeps the log's cache in proportion to the load, and empties it when the load ends. A process above
-    /// its watermark keeps no applied entries.
+    /// Keeps the log's cache in proportion to the load, and empties it when the load ends.
     fn evict_old_entries(&mut self) {
-        let is_full = self.applied_indexes.len() == CACHE_PERIODS;
-        let mut evicted = self.applied_indexes.pop_front_if(|_| is_full).unwrap_or_default();
         let handles = self.replicas.iter().map(AnyReplica::handle);
         let applied = handles.map(|handle| (handle.id, handle.applied_index.load(Ordering::Acquire)));
         let applied: Vec<_> = applied.collect();
         if self.applied_indexes.back() != Some(&applied) {
             self.last_change = Instant::now();
         }
-        if self.work.catalog.context().memory.bytes_below_watermark() == 0 {
-            evicted.clone_from(&applied);
+        if self.applied_indexes.len() == CACHE_PERIODS
+            && let Some(oldest) = self.applied_indexes.pop_front()
+        {
+            self.evict_through(&oldest);
         }
-        for (id, applied) in evicted {
-            self.work.wal.evict_before(id, applied + 1);
+        // A process above its watermark has no room for a cache.
+        if self.work.catalog.context().memory.bytes_below_watermark() == 0 {
+            self.evict_through(&applied);
         }
         self.applied_indexes.push_back(applied);
+    }
+
+    fn evict_through(&self, indexes: &[(PartitionId, u64)]) {
+        for (id, index) in indexes {
+            self.work.wal.evict_before(*id, index + 1);
+        }
     }
 
     fn replica(&self, id: PartitionId) -> Option<&AnyReplica> {

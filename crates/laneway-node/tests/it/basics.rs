@@ -14,7 +14,7 @@ use laneway_node::{
 use crate::support::{
     SOON, ack, ack_item, configure, item, options, payloads, pop, pop_request, push, start,
 };
-use crate::test_util::{eventually, lone_node, until};
+use crate::test_util::{advance, eventually, lone_node, until};
 
 #[tokio::test(start_paused = true)]
 async fn pushed_messages_are_popped_in_order_and_acked_once() {
@@ -226,7 +226,7 @@ async fn pushes_refused_for_their_transaction_ids_are_taken_once_old_ones_expire
     let deadline = tokio::time::Instant::now() + SOON;
     while let Err(refusal) = push(round).await {
         assert!(tokio::time::Instant::now() < deadline, "{refusal}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        advance(20).await;
     }
     node.shutdown().await;
 }
@@ -240,7 +240,7 @@ async fn ack_without_a_lease_means_the_first_unsettled_message_of_its_id() {
     };
     configure(&node, "q", window(1)).await;
     push(&node, vec![item("q", "l", "k", "1")]).await;
-    tokio::time::sleep(Duration::from_millis(1_200)).await;
+    advance(1_200).await;
     push(
         &node,
         vec![item("q", "l", "other", "2"), item("q", "l", "k", "3")],
@@ -254,7 +254,7 @@ async fn ack_without_a_lease_means_the_first_unsettled_message_of_its_id() {
     let mut claim = node.pop(only_one()).await.unwrap();
     claim.delivered();
     let lane = claim.lanes[0].lane;
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    advance(150).await;
     let done = ack(&node, ack_item(lane, "k", AckStatus::Completed, None)).await;
     assert_eq!(done.outcome, AckOutcome::Applied(AckedItem::Done));
     assert_eq!(
@@ -527,7 +527,7 @@ async fn old_entries_leave_the_cache_and_are_still_delivered() {
                 later += 1;
                 push(&node, vec![item("q", "a", &format!("t{later}"), "2")]).await;
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            advance(100).await;
         }
         let mut expected = vec![payload];
         expected.resize(1 + later, "2".to_owned());
@@ -543,7 +543,7 @@ async fn process_above_its_watermark_keeps_no_applied_entries_in_the_cache() {
         let payload = "1".repeat(500_000);
         push(&node, vec![item("q", "a", "t", &payload)]).await;
         node.memory().record_sample(process_mib << 20, 200 << 20);
-        tokio::time::sleep(Duration::from_millis(1500)).await;
+        advance(1_500).await;
         assert_eq!(node.wal().stats().cached_bytes >= 500_000, stays_cached);
         assert_eq!(payloads(&pop(&node, "q").await), [payload]);
         node.shutdown().await;
