@@ -302,18 +302,28 @@ fn typescript_agent() -> PathBuf {
 }
 
 fn check_typescript(binary: &Path) -> Result<()> {
-    run_generator(typescript_generator(), binary, &["--check"])?;
-    let package = repo::root().join(TYPESCRIPT);
-    // `npm pack` has compiled the package. Compiling again would rewrite files that Python's tests are
-    // loading.
-    run(npm(&package).args(["run", "lint", "--ignore-scripts"]))?;
-    run(npm(&package)
-        .args(["test", "--ignore-scripts"])
-        .env("LANEWAY_BINARY", binary))?;
-    match std::env::var_os(NODE_24) {
-        Some(node) => test_on_node_24(Path::new(&node), NODE_24_SAMPLE, binary)?,
-        None => say(format_args!("TypeScript: set {NODE_24} to test on Node 24 too")),
-    }
+    // `npm pack` has compiled the package. Compiling again would rewrite files that the tests are loading.
+    let script = |name| {
+        let mut npm = npm(&repo::root().join(TYPESCRIPT));
+        run(npm
+            .args(["run", name, "--ignore-scripts"])
+            .env("LANEWAY_BINARY", binary))
+    };
+    let other_checks = || {
+        run_generator(typescript_generator(), binary, &["--check"])?;
+        script("lint")?;
+        check_typescript_installations(binary)?;
+        match std::env::var_os(NODE_24) {
+            Some(node) => test_on_node_24(Path::new(&node), NODE_24_SAMPLE, binary)?,
+            None => say(format_args!("TypeScript: set {NODE_24} to test on Node 24 too")),
+        }
+        Ok(())
+    };
+    // The tests mostly wait, and take longer than all other checks together.
+    side_by_side(Some(|| script("test")), Some(other_checks))
+}
+
+fn check_typescript_installations(binary: &Path) -> Result<()> {
     let archive = find(&folder().join("typescript"), "tgz")?.display().to_string();
     let repository = tempfile::tempdir()?;
     for source in [archive, typescript_branch(repository.path())?] {
