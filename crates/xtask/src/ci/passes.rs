@@ -108,7 +108,8 @@ fn update(
 pub(super) fn write_times(steps: &[Step]) -> Result<()> {
     let (tree, passes) = (Tree::read()?, read()?);
     let mut table = "\n| Step | Seconds | CPU seconds |\n| --- | --- | --- |\n".to_owned();
-    for step in steps {
+    // The time of the shared build says only what was already compiled.
+    for step in steps.iter().filter(|step| step.name != "build") {
         let parts = step.parts(&tree)?;
         let sum = |at: usize| -> Option<u64> {
             let seconds = |part: &Part| Some(passes.get(&part.name)?.times[at]);

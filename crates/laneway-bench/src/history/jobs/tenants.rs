@@ -63,7 +63,7 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
     }
     let worst = times.iter().copied().fold(0.0, f64::max);
     print(&format!(
-        "| listing the largest of {} tenants with {} jobs (target: 1,000 ms) | median {:.1} ms, worst {worst:.1} ms |",
+        "| listing the largest of {} tenants with {} jobs | median {:.1} ms, worst {worst:.1} ms |",
         options.tenants,
         queue.unfinished(),
         median(times)
@@ -86,9 +86,7 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
     }
     list_ms(&node, half).await?;
     Ok([
-        row("the others' jobs a second (target: 0.90)", &pairs[1..], |it| {
-            it.jobs_per_second
-        }),
+        row("the others' jobs a second", &pairs[1..], |it| it.jobs_per_second),
         row("the node's CPU µs for each", &pairs[1..], |it| it.cpu_us_per_job),
     ]
     .concat())
