@@ -51,10 +51,10 @@ class Figure(NamedTuple):
         is_over = self.at_most is not None and self.value > self.at_most
         return is_over or self.at_least is not None and self.value < self.at_least
 
-    def row(self) -> str:
+    def miss(self) -> str:
         bounds = [("at most", self.at_most), ("at least", self.at_least)]
         target = "".join(f"{words} {number(bound)}" for words, bound in bounds if bound is not None)
-        return f"| {self.name} | {number(self.value)} | {target}{', missed' if self.is_missed() else ''} |"
+        return f"{self.name}: {number(self.value)}, and the target is {target}"
 
 
 def number(value: float) -> str:
@@ -244,14 +244,15 @@ def main() -> None:
         parser.error(f"there is no part {min(unknown)}")
     # An exception stops the nodes.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    print("| Measurement | Result | Target |\n| --- | --- | --- |")
-    missed = 0
+    print("| Measurement | Result |\n| --- | --- |")
+    missed = []
     for name in options.parts or PARTS:
         for figure in PARTS[name](options):
-            print(figure.row(), flush=True)
-            missed += figure.is_missed()
+            print(f"| {figure.name} | {number(figure.value)} |", flush=True)
+            if figure.is_missed():
+                missed.append(figure.miss())
     if options.check and missed:
-        sys.exit(f"{missed} figure(s) missed the target")
+        sys.exit("\n".join(missed))
 
 
 if __name__ == "__main__":
