@@ -86,7 +86,11 @@ impl Job {
             store.flush().await?;
         }
         // A handler that only emits must let its worker drop it.
-        tokio::task::coop::consume_budget().await;
+        #[allow(
+            deprecated,
+            reason = "its new path needs tokio 1.44, and programs pin older ones"
+        )]
+        tokio::task::consume_budget().await;
         Ok(())
     }
 }
