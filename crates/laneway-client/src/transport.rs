@@ -239,14 +239,26 @@ impl Client {
         let builder = node.connections.builder().read_timeout(self.answer_wait);
         let failed = |error: reqwest::Error| node.failed(&error);
         let http = builder.build().map_err(failed)?;
-        let request = self.with_credentials(http.get(format!("{}{path}", node.base)));
-        let response = request.send().await.map_err(failed)?;
-        if response.status().is_success() {
-            return Ok(response);
+        let mut is_repeat = false;
+        loop {
+            let request = self.with_credentials(http.get(format!("{}{path}", node.base)));
+            let response = request.send().await.map_err(failed)?;
+            if response.status().is_success() {
+                let is_cluster = response.headers().contains_key(CLUSTER_HEADER);
+                node.connections.on_broker_response(is_cluster);
+                return Ok(response);
+            }
+            let answer = Answer::read(response, None).await.map_err(failed)?;
+            if node.tracker.is_some() {
+                // As in `exchange`, a proxy's page is final only if it stands for the broker's own 404.
+                if !is_repeat && answer.is_404_page() && node.proxy_replaces_404().await {
+                    is_repeat = true;
+                    continue;
+                }
+                node.observe(&answer, is_repeat && answer.is_404_page())?;
+            }
+            return Err(ClientError::Refused(answer.refusal()));
         }
-        Err(ClientError::Refused(
-            Answer::read(response, None).await.map_err(failed)?.refusal(),
-        ))
     }
 
     async fn send(

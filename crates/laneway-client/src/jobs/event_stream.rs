@@ -56,7 +56,7 @@ impl Client {
 
 impl JobEventStream {
     /// `None` once the node has closed the stream. Unless the last event was the job's end, open it again
-    /// after that event. Cancel safe.
+    /// after that event. A cancelled call loses no event, but the client's wait for answers keeps running.
     pub async fn next(&mut self) -> Result<Option<JobEvent>, ClientError> {
         loop {
             while let Some(length) = self.text[self.start..].iter().position(|byte| *byte == b'\n') {

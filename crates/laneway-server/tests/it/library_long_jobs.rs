@@ -166,3 +166,18 @@ async fn a_key_is_used_once_unless_its_call_failed() {
     let beyond = job.memo("more", parse("0")).await;
     assert!(matches!(beyond, Err(Failure::DeadLetter(text)) if text.contains("limit of 1000")));
 }
+
+#[tokio::test]
+async fn follower_outlasts_the_404_pages_of_a_proxy_that_reloads() {
+    let (_dir, broker, _, cluster) = start().await;
+    let job = cluster.message_queue("q").job::<(), ()>("run");
+    let sent = job.send(&()).await.unwrap();
+    let proxy = Proxy::start(&broker.url, |_| ()).await;
+    let behind_proxy = Cluster::new([Client::new(&proxy.url).unwrap()]).unwrap();
+    let handle = behind_proxy.job(sent.id());
+    handle.cancel().await.unwrap();
+    let mut pages = std::iter::repeat_n(Action::Respond(404, String::new()), 3);
+    proxy.set_rule(move |_, _| pages.next().unwrap_or(Action::Forward));
+    let all = events(&handle, None).await;
+    assert_eq!(all.last().unwrap().state, Some(JobState::Cancelled));
+}

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use laneway_client::wire::workflows::{Job, JobEvent, JobEventKind, JobMemo, JobState};
-use laneway_client::{Client, ClientError};
+use laneway_client::{Client, ClientError, JobEventStream};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::one_line;
 use crate::ctl::printed;
-use crate::ctl::retry::{POLL_INTERVAL, retrying};
+use crate::ctl::retry::{POLL_INTERVAL, is_transient, retrying};
 use crate::ctl::table::Table;
 use crate::ctl::terminal::{self, Exit};
 
@@ -19,11 +19,15 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) async fn follow(client: &Client, id: &str, after: Option<&str>, json: bool) -> Result<String> {
     let mut last = after.map(str::to_owned);
-    // The first request is not retried, so that a wrong address fails at once.
-    let mut opened = client.job_events(id, after).await?;
+    let mut opened = match client.job_events(id, after).await {
+        // A wrong address should fail at once.
+        Err(error) if is_transient(&error) && !matches!(error, ClientError::Connect { .. }) => {
+            retrying(|| client.job_events(id, after)).await?
+        }
+        opened => opened?,
+    };
     while let Some(mut stream) = opened {
-        // A quiet job looks like a silent node here, and costs only another connection.
-        while let Ok(Ok(Some(event))) = timeout(SILENCE_MAX, stream.next()).await {
+        while let Some(event) = next_event(&mut stream).await? {
             let line = if json {
                 terminal::json_line(&event)?
             } else {
@@ -42,6 +46,14 @@ pub(super) async fn follow(client: &Client, id: &str, after: Option<&str>, json:
     }
     // The last event was the job's end.
     exit_for(client.job(id, Duration::ZERO).await?.state)
+}
+
+/// `None` if another connection must go on. A quiet job looks like a silent node here, and costs only that.
+async fn next_event(stream: &mut JobEventStream) -> Result<Option<JobEvent>, ClientError> {
+    match timeout(SILENCE_MAX, stream.next()).await {
+        Ok(Err(error)) if is_transient(&error) => Ok(None),
+        next => next.unwrap_or(Ok(None)),
+    }
 }
 
 fn exit_for(state: JobState) -> Result<String> {
