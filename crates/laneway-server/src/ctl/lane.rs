@@ -30,6 +30,9 @@ pub(super) enum LaneCommand {
     Parked {
         #[command(flatten)]
         filter: Filter,
+        /// Also group errors that differ only in their numbers and ids.
+        #[arg(long)]
+        by_pattern: bool,
         #[command(flatten)]
         paging: Paging,
     },
@@ -131,7 +134,11 @@ impl LaneCommand {
                 state,
                 paging,
             } => return list::stuck(client, filter, state.clone(), paging, json).await,
-            Self::Parked { filter, paging } => return list::parked(client, filter, paging, json).await,
+            Self::Parked {
+                filter,
+                by_pattern,
+                paging,
+            } => return list::parked(client, filter, *by_pattern, paging, json).await,
             Self::Show(args) => return shown(json, &client.lane_head(&args.target()).await?, describe),
             Self::Resume(args) => return args.run(client, json, yes).await,
             Self::Retry(args) => (args, HeadAction::Retry),

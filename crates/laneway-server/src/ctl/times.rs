@@ -7,8 +7,10 @@ use jiff::tz::{Offset, TimeZone};
 use laneway_archive::{format_time, parse_time};
 use laneway_client::wire::input::duration;
 
-/// A larger number of seconds, from 116 days on, is more likely a Unix time than an age.
-const BARE_SECONDS_MAX: i64 = 10_000_000;
+use super::terminal::note;
+
+/// A larger number of seconds, over 31 years, is a Unix time and no age.
+const BARE_SECONDS_MAX: i64 = 999_999_999;
 
 /// For a filter of jobs: a time, or an age that the broker counts back from its own clock.
 pub(super) fn time_or_seconds(text: &str) -> Result<String, String> {
@@ -17,7 +19,12 @@ pub(super) fn time_or_seconds(text: &str) -> Result<String, String> {
             Ok(time) => format!("a number is an age in seconds: write {time} for that Unix time, or an age with its unit, such as 200d"),
             Err(_) => "a number is an age in seconds: write a time such as 2026-08-01T10:00Z, or an age with its unit, such as 200d".to_owned(),
         }),
-        _ => time_in(text.trim(), &TimeZone::try_system().unwrap_or(TimeZone::UTC)),
+        _ => {
+            if let Some(warning) = zone_warning(text.trim(), &TimeZone::try_system().unwrap_or(TimeZone::UTC)) {
+                note(&warning);
+            }
+            Ok(text.trim().to_owned())
+        }
     }
 }
 
@@ -59,16 +66,15 @@ fn describe(text: &str) -> String {
     )
 }
 
-fn time_in(text: &str, zone: &TimeZone) -> Result<String, String> {
-    let local = zoneless(text).and_then(|time| zone.to_zoned_datetime(time).ok());
-    match local.filter(|local| local.offset() != Offset::UTC) {
-        None => Ok(text.to_owned()),
-        Some(local) => Err(format!(
-            "it has no zone, and this machine's is not UTC: write {}Z for UTC, or {} for local time",
-            local.datetime(),
+/// For a time without a zone, if the local one would make it another moment than UTC does.
+fn zone_warning(text: &str, zone: &TimeZone) -> Option<String> {
+    let local = zone.to_zoned_datetime(zoneless(text)?).ok()?;
+    (local.offset() != Offset::UTC).then(|| {
+        format!(
+            "warning: {text} has no zone, so it is read as UTC; write {} for local time",
             local.timestamp().display_with_offset(local.offset())
-        )),
-    }
+        )
+    })
 }
 
 /// `None` unless it is a date or time without a zone.
@@ -88,11 +94,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_needs_a_zone_unless_the_local_one_reads_it_as_utc() {
+    fn a_time_without_a_zone_warns_unless_the_local_one_reads_it_as_utc() {
         let london = TimeZone::get("Europe/London").unwrap();
         for text in ["2026-08-01", "2026-08-01 10:00", "2026-08-01t10:00:00.5"] {
-            assert!(time_in(text, &TimeZone::UTC).is_ok(), "{text}");
-            assert!(time_in(text, &london).is_err(), "{text}");
+            assert!(zone_warning(text, &TimeZone::UTC).is_none(), "{text}");
+            assert!(zone_warning(text, &london).is_some(), "{text}");
         }
         for text in [
             "2026-01-01T10:00",
@@ -101,16 +107,16 @@ mod tests {
             "2026-08-01 10:00 UTC",
             "2h",
         ] {
-            assert_eq!(time_in(text, &london).as_deref(), Ok(text));
+            assert_eq!(zone_warning(text, &london), None);
         }
-        let error = time_in("2026-08-01 10:00", &london).unwrap_err();
-        assert!(error.ends_with("2026-08-01T10:00:00Z for UTC, or 2026-08-01T10:00:00+01:00 for local time"));
+        let warning = zone_warning("2026-08-01 10:00", &london).unwrap();
+        assert!(warning.ends_with("UTC; write 2026-08-01T10:00:00+01:00 for local time"));
     }
 
     #[test]
     fn a_unix_time_is_no_age() {
-        assert!(time_or_seconds("10000000").is_ok() && time_or_seconds("20000000s").is_ok());
-        assert!(time_or_seconds("10000001").is_err() && time_or_seconds("1799000000000").is_err());
+        assert!(time_or_seconds("315360000").is_ok() && time_or_seconds("2000000000s").is_ok());
+        assert!(time_or_seconds("1000000000").is_err() && time_or_seconds("1799000000000").is_err());
         assert!(
             time_or_seconds("1799000000")
                 .unwrap_err()

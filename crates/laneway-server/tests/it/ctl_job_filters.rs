@@ -15,7 +15,7 @@ fn with_jobs(count: usize) -> Ctl {
 }
 
 #[test]
-fn ambiguous_times_are_refused_and_a_prompt_shows_the_others() {
+fn unix_time_is_refused_a_time_without_a_zone_warns_and_a_prompt_shows_it() {
     let ctl = with_jobs(1);
     let in_zone = |zone: &str, line: &str| {
         let output = ctl.command(line).env("TZ", zone).output().unwrap();
@@ -28,17 +28,13 @@ fn ambiguous_times_are_refused_and_a_prompt_shows_the_others() {
     for line in ["job cancel --yes --until", "job list --since"] {
         let (code, error) = in_zone("Asia/Tokyo", &format!("{line} 2026-08-01T10:00"));
         assert!(
-            code == Some(2) && error.contains("10:00:00+09:00"),
+            code == Some(0) && error.contains("10:00:00+09:00"),
             "{line}: {error}"
         );
     }
-    // These have always read such a time as UTC.
-    for line in ["dlq list --until", "queue send dead x --at"] {
-        let (code, error) = in_zone("Asia/Tokyo", &format!("{line} 2020-08-01T10:00"));
-        assert_ne!(code, Some(2), "{line}: {error}");
-    }
     for (zone, time) in [
         ("UTC", "2020-08-01T01:00"),
+        ("Asia/Tokyo", "2020-08-01T01:00"),
         ("Asia/Tokyo", "2020-08-01T10:00+09:00"),
     ] {
         let (_, prompt) = in_zone(zone, &format!("job cancel --since {time}"));
@@ -47,7 +43,7 @@ fn ambiguous_times_are_refused_and_a_prompt_shows_the_others() {
             "{prompt}"
         );
     }
-    assert_eq!(ctl.ok("job count --since 3600 --state ready"), "1\n");
+    assert_eq!(ctl.ok("job count --since 31536000 --state ready"), "1\n");
 }
 
 #[test]
@@ -132,8 +128,10 @@ fn parked_lanes_are_grouped_and_resumed_by_the_pattern_of_their_error() {
         ctl.run(0, &format!("ack --error {error}"), &ctl.ok("pop q --json"));
     }
     let page = eventually(|| Some(ctl.json("lane parked")).filter(|page| page["parkedLanes"] == 3));
+    assert_eq!([&page["total"], &page["groups"][0]["count"]], [3, 1]);
+    let page = ctl.json("lane parked --by-pattern");
     assert_eq!([&page["total"], &page["groups"][0]["count"]], [2, 2]);
-    assert!(ctl.ok("lane parked").contains("lost/*\\nhere"));
+    assert!(ctl.ok("lane parked --by-pattern").contains("lost/*\\nhere"));
     let group = format!("--error-group {}", page["groups"][0]["id"].as_str().unwrap());
     assert_eq!(ctl.json(&format!("lane list {group}"))["total"], 2);
     assert_eq!(ctl.json(&format!("lane resume --all {group}"))["resumed"], 2);

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use clap::Args;
-use laneway_client::{Client, ClientError, StuckQuery};
+use laneway_client::{Client, StuckQuery};
 
 use super::KindArg;
 use crate::ctl::table::Table;
@@ -85,14 +85,18 @@ pub(super) async fn stuck(
     })
 }
 
-pub(super) async fn parked(client: &Client, filter: &Filter, paging: &Paging, json: bool) -> Result<String> {
+pub(super) async fn parked(
+    client: &Client,
+    filter: &Filter,
+    by_pattern: bool,
+    paging: &Paging,
+    json: bool,
+) -> Result<String> {
     let query = filter.query(Some(paging));
-    let page = match client.parked_pattern_groups(&query).await {
-        // An older broker rejects the parameter, and a newer one needs feature level 9 for it.
-        Err(ClientError::Refused(refusal)) if matches!(refusal.status, 400 | 409) => {
-            client.parked_groups(&query).await?
-        }
-        page => page?,
+    let page = if by_pattern {
+        client.parked_pattern_groups(&query).await?
+    } else {
+        client.parked_groups(&query).await?
     };
     shown(json, &page, |page| {
         let mut table = Table::new(["ERROR GROUP", "QUEUE", "ORIGIN", "LANES", "LAST PARKED", "ERROR"]);
