@@ -64,6 +64,9 @@ impl Messages {
             let (request, extras) = (&request, &extras[..]);
             let settle = move |queue| self.settle_in(queue, request, extras, has_level_9, key);
             let results = self.on_queue(queue, settle).await?;
+            if has_level_9 {
+                late_logs = logs_of_oversized(&results, extras);
+            }
             if !late_logs.is_empty() {
                 self.store_logs(queue, late_logs).await;
             }
@@ -239,6 +242,16 @@ impl Messages {
         }
         Ok(extras)
     }
+}
+
+/// A receipt whose value is too large is in no command, so its log needs one of its own.
+fn logs_of_oversized(results: &[SettleResult], extras: &[Extras]) -> Vec<DeliveryLog> {
+    let oversized = results.iter().zip(extras).filter(
+        |(result, _)| matches!(result, Err(SettleError::Failed(error)) if error.code == ErrorCode::MessageTooLarge),
+    );
+    oversized
+        .filter_map(|(_, it)| it.log.as_deref().cloned())
+        .collect()
 }
 
 /// Also cuts the errors to their limit.

@@ -157,3 +157,20 @@ async fn log_of_an_ack_outlasts_the_crash_of_its_leader() {
         cluster.ready().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn log_is_kept_if_the_result_or_progress_beside_it_is_too_large() {
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    for (route, field, bytes) in [("ack", "result", 1 << 20), ("visibility", "progress", 4 << 10)] {
+        let message = start_job(broker).await;
+        let mut entry = entry(&message, &[route]);
+        entry[field] = "x".repeat(bytes).into();
+        if route == "visibility" {
+            entry["visibilityTimeout"] = 60.into();
+        }
+        let results = settle(broker, &format!("q/{route}"), json!([entry])).await;
+        assert_eq!(results[0]["error"]["code"], "payload_too_large");
+        assert_eq!(job_of(broker, &message).await["log"]["lines"][0]["text"], route);
+    }
+}
