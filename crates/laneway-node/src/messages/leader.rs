@@ -7,6 +7,7 @@ use bytes::Bytes;
 use laneway_core::command::Command;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::jobs::{NackReason, SettlePart};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Rejection};
 use laneway_core::partition::MessageTables;
 use laneway_core::reply::Reply;
@@ -211,6 +212,14 @@ impl AtLeader for Apply {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<MessageReply, RequestError> {
         let may_exhaust = !self.only_acks();
+        let is_dead_letter =
+            |part: &&SettlePart| matches!(part, SettlePart::Reason(_, NackReason::DeadLetter));
+        let dead_letters = self
+            .operation
+            .settle_parts()
+            .iter()
+            .filter(is_dead_letter)
+            .count();
         let Self {
             queue,
             version,
@@ -244,8 +253,13 @@ impl AtLeader for Apply {
                 }
             )
         {
-            // Clients look in the dead-letter queue next. If the move fails, upkeep retries it.
-            drop(Box::pin(leader.move_dead_letters(queue)).await);
+            // Clients look in the dead-letter queue next, and large messages take several moves. If one fails,
+            // upkeep retries it.
+            for _ in 0..dead_letters.max(1) {
+                if !matches!(Box::pin(leader.move_dead_letters(queue)).await, Ok(true)) {
+                    break;
+                }
+            }
         }
         Ok(reply)
     }
