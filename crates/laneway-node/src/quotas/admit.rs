@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use laneway_core::ids::{QueueId, Slot};
 use laneway_core::internal::Growth;
+use laneway_core::internal::controls::Flag;
 use laneway_core::messages::{AdminAction, LaneName, Queue, QueueAction, QueueKey};
 
 use super::ledger::Reservation;
@@ -140,7 +141,14 @@ impl Quotas {
         match action {
             AdminAction::Create(new) => {
                 let name = QueueKey::Name(new.name.clone());
-                let exists = || catalog().messages().find(&new.project, &name).is_some();
+                // A queue for failed jobs begins to count when a user creates it.
+                let is_users = |queue: &Arc<Queue>| !queue.has(Flag::KeepsDeadJobs);
+                let exists = || {
+                    catalog()
+                        .messages()
+                        .find(&new.project, &name)
+                        .is_some_and(is_users)
+                };
                 self.admit_one(&new.project, Quota::Queues, exists).await
             }
             AdminAction::Change(queue, QueueAction::Subscribe(_)) => {

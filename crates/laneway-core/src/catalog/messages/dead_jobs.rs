@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::AdminResult;
 use crate::catalog::CatalogMachine;
 use crate::messages::metadata::{Flag, Setting};
-use crate::messages::{AdminReply, DeadLetterPolicy, NewQueue, Queue, QueueKey, QueuePatch};
+use crate::messages::{AdminReply, DeadLetterPolicy, NewQueue, Queue, QueueKey, QueuePatch, Settings};
 
 const RETENTION_SECONDS: u32 = 14 * 86_400;
 const NAME_BYTES_MAX: usize = 80;
@@ -36,6 +36,22 @@ impl CatalogMachine {
             ..QueuePatch::default()
         };
         self.update_message_queue(source, &patch)
+    }
+
+    /// A user who creates the queue that the broker has made takes it over, with its jobs. It gets the user's
+    /// settings, but keeps its retention unless they name one.
+    pub(super) fn adopt_dead_job_queue(&mut self, mut queue: Queue, new: NewQueue) -> AdminResult {
+        let base = Settings {
+            retention_seconds: queue.settings.retention_seconds,
+            metadata: queue.usage_metadata(),
+            ..Settings::default()
+        };
+        let mut patch = new.settings;
+        patch.set_flag(Flag::KeepsDeadJobs, false);
+        queue.settings = self.messages().patched(&queue, &base, &patch)?;
+        queue.updated = self.stamps().wall;
+        let queue = self.publish_queue(queue);
+        Ok(AdminReply::Queue { queue, created: true })
     }
 
     /// Its name is that of the libraries' default, unless that is too long or belongs to a user's queue,

@@ -16,6 +16,9 @@ impl CatalogMachine {
     pub(super) fn create_message_queue(&mut self, mut new: NewQueue) -> AdminResult {
         let catalog = self.messages();
         if let Some(queue) = catalog.find(&new.project, &QueueKey::Name(new.name.clone())) {
+            if queue.has(Flag::KeepsDeadJobs) && queue.queue_type == new.queue_type {
+                return self.adopt_dead_job_queue(Queue::clone(queue), new);
+            }
             // The broker chooses this flag, so it is not compared.
             let flag = Flag::SharedTenantSlots;
             new.settings.set_flag(flag, queue.has(flag));

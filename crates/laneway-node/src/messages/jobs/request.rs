@@ -1,5 +1,6 @@
 //! Checks what a sender asks of a job, and takes the job's details from its message.
 
+use laneway_core::internal::controls::Flag;
 use laneway_core::internal::jobs::{JobOptions, JobSpec};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
@@ -107,8 +108,10 @@ impl Messages {
         let group =
             group.filter(|_| !queue.is_fifo() && self.router.feature_level() >= FeatureLevel::RELEASE_0_8);
         let mut job = *job;
-        job.retry.is_binding =
-            job.retry.attempts_max.is_some() && self.router.feature_level() >= FeatureLevel::RELEASE_0_9;
+        // A queue for failed jobs gets none of its own, or a chain of them would pass the quota.
+        job.retry.is_binding = job.retry.attempts_max.is_some()
+            && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
+            && !queue.has(Flag::KeepsDeadJobs);
         Described::new(job, group, &message.attributes, &message.body, |arguments| {
             self.keyring.seal_body(&queue.name, arguments, encrypts)
         })

@@ -82,6 +82,45 @@ async fn failed_jobs_stay_out_of_a_users_queue_and_outlast_the_deletion_of_their
 }
 
 #[tokio::test(start_paused = true)]
+async fn queue_for_failed_jobs_uses_no_quota_until_a_user_creates_it() {
+    let broker = &Broker::start().await;
+    let used = async || read(broker, "/v1/quotas").await["projects"][0]["queues"]["used"].take();
+    create(broker, json!({"name": "q"})).await;
+    send(broker, "q", json!([named("a", 1)])).await;
+    let message = next(broker, "q").await;
+    finish(broker, "nack", &message, json!({})).await;
+    until_failed(broker, &message).await;
+    assert_eq!(used().await, 1);
+    next(broker, "q-dead").await;
+    send(broker, "q-dead", json!([named("b", 1)])).await;
+    let hints = "x-laneway-want-hints: 1\r\n";
+    let response = call_with(broker, hints, "POST /q-dead/receive", json!({"waitTime": 20})).await;
+    assert_eq!(response.json()["messages"][0]["job"]["keepsRetrying"], true);
+
+    let own = |hours: &str| json!({"name": "q-dead", "retention": hours});
+    broker.post("/v1/queues", &own("2h")).await.expect(201);
+    broker.post("/v1/queues", &own("2h")).await.expect(200);
+    broker.post("/v1/queues", &own("3h")).await.expect(409);
+    assert_eq!(used().await, 2);
+    assert_eq!(get(broker, "/q-dead").await["approximate"]["inFlight"], 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_dead_letters_have_all_moved_when_the_request_returns() {
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    let job = json!({"body": "x".repeat(200_000), "keep": "1h"});
+    let mut receipts = Vec::new();
+    for _ in 0..25 {
+        // Plain sends stay in one partition.
+        send(broker, "q", json!([job])).await;
+        receipts.push(next(broker, "q").await["receipt"].take());
+    }
+    settle(broker, "q/dead-letter", json!(receipts)).await;
+    assert_eq!(get(broker, "/q").await["approximate"]["deadLettered"], 25);
+}
+
+#[tokio::test(start_paused = true)]
 async fn other_messages_of_such_a_queue_keep_retrying() {
     let broker = Broker::start_at(FeatureLevel::RELEASE_0_8).await;
     create(&broker, json!({"name": "q"})).await;
