@@ -253,8 +253,8 @@ impl AtLeader for Apply {
                 }
             )
         {
-            // Clients look in the dead-letter queue next, and large messages take several moves. If one fails,
-            // upkeep retries it.
+            // Clients look in the dead-letter queue next, and large messages take several moves. If one
+            // fails, upkeep retries it.
             for _ in 0..dead_letters.max(1) {
                 if !matches!(Box::pin(leader.move_dead_letters(queue)).await, Ok(true)) {
                     break;
