@@ -246,12 +246,16 @@ impl Messages {
 
 /// A receipt whose value is too large is in no command, so its log needs one of its own.
 fn logs_of_oversized(results: &[SettleResult], extras: &[Extras]) -> Vec<DeliveryLog> {
-    let oversized = results.iter().zip(extras).filter(
-        |(result, _)| matches!(result, Err(SettleError::Failed(error)) if error.code == ErrorCode::MessageTooLarge),
-    );
-    oversized
-        .filter_map(|(_, it)| it.log.as_deref().cloned())
-        .collect()
+    let logs = results
+        .iter()
+        .zip(extras)
+        .filter_map(|(result, extras)| match result {
+            Err(SettleError::Failed(error)) if error.code == ErrorCode::MessageTooLarge => {
+                extras.log.as_deref()
+            }
+            _ => None,
+        });
+    logs.cloned().collect()
 }
 
 /// Also cuts the errors to their limit.

@@ -14,18 +14,24 @@ const BARE_SECONDS_MAX: i64 = 999_999_999;
 
 /// For a filter of jobs: a time, or an age that the broker counts back from its own clock.
 pub(super) fn time_or_seconds(text: &str) -> Result<String, String> {
-    match text.trim().parse::<i64>() {
-        Ok(seconds) if seconds > BARE_SECONDS_MAX => Err(match jiff::Timestamp::from_second(seconds) {
-            Ok(time) => format!("a number is an age in seconds: write {time} for that Unix time, or an age with its unit, such as 200d"),
-            Err(_) => "a number is an age in seconds: write a time such as 2026-08-01T10:00Z, or an age with its unit, such as 200d".to_owned(),
-        }),
-        _ => {
-            if let Some(warning) = zone_warning(text.trim(), &TimeZone::try_system().unwrap_or(TimeZone::UTC)) {
-                note(&warning);
-            }
-            Ok(text.trim().to_owned())
-        }
+    let text = text.trim();
+    if let Some(seconds) = text
+        .parse()
+        .ok()
+        .filter(|seconds: &i64| *seconds > BARE_SECONDS_MAX)
+    {
+        let time = jiff::Timestamp::from_second(seconds).map_or_else(
+            |_| "a time such as 2026-08-01T10:00Z".to_owned(),
+            |time| format!("{time} for that Unix time"),
+        );
+        return Err(format!(
+            "a number is an age in seconds: write {time}, or an age with its unit, such as 200d"
+        ));
     }
+    if let Some(warning) = zone_warning(text, &TimeZone::try_system().unwrap_or(TimeZone::UTC)) {
+        note(&warning);
+    }
+    Ok(text.to_owned())
 }
 
 /// A time, or an age with its unit, which becomes a time. The broker reads a time without a zone as UTC.
