@@ -36,8 +36,27 @@ pub(super) fn check(revision: &str, only_lists: bool) -> Result<()> {
         repo::command(worktree.join(".ci/run"))
     };
     run(command
-        .args(std::env::args_os().skip(1))
+        .args(join_revision(std::env::args().skip(1)))
         .current_dir(&worktree)
         .env_remove("CARGO_TARGET_DIR")
         .env(passes::REDIRECT, passes::path()))
+}
+
+/// `.ci/run` would take a separate revision for a step, and install only the tools of that step.
+fn join_revision(mut args: impl Iterator<Item = String>) -> impl Iterator<Item = String> {
+    std::iter::from_fn(move || match args.next()? {
+        arg if arg == "--commit" => Some(format!("{arg}={}", args.next()?)),
+        arg => Some(arg),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revision_is_no_word_of_its_own() {
+        let args = "release-check --commit main sim".split(' ').map(str::to_owned);
+        assert!(join_revision(args).eq(["release-check", "--commit=main", "sim"]));
+    }
 }
