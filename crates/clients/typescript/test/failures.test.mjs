@@ -2,6 +2,8 @@ import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { test } from 'node:test';
 
+import { DeadLetter } from 'laneway';
+
 import { connect, createQueue, drain, range, startProxy, until } from './support.mjs';
 
 class Declined extends Error {}
@@ -86,3 +88,20 @@ for (const kind of ['lane', 'standard']) {
     assert(proxy.requests.some(hasSeveralAcks));
   });
 }
+
+test('a FIFO message becomes a dead letter at once, although the ack before it is slow', async (t) => {
+  const probe = connect(t);
+  // Some round trips later, a request that was sent beside the ack has overtaken it.
+  const proxy = await startProxy(t, async ({ path }) => {
+    if (path.endsWith('/ack')) for (let trip = 0; trip < 5; trip++) await probe.messageQueue(queue.name).deadLetters();
+  });
+  const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), 'fifo');
+  await Promise.all(range(20).map((n) => send(n)));
+  const seen = [];
+  const handler = ({ data }) => {
+    seen.push(data);
+    if (data % 2) throw new DeadLetter('rejected');
+  };
+  await drain(queue, handler, { prefetch: 10 });
+  assert.deepEqual(seen, range(20));
+});

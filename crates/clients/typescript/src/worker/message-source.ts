@@ -204,7 +204,7 @@ export class MessageSource implements Source<string> {
     return false;
   }
 
-  /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
+  /** The other requests may overtake the acks: a FIFO message is not delivered while an earlier one is in flight. */
   async #settleNow(settlements: readonly Settlement<string>[], judge: (error: unknown) => Verdict): Promise<Verdict[]> {
     const { ack, release, sleep, fail, deadLetter } = encode(settlements, this.#takesReasons);
     const verdicts = settlements.map((): Verdict => 'ok');
@@ -225,12 +225,13 @@ export class MessageSource implements Source<string> {
           post(receipts, (body) => transport.request(route, { parameter, body })),
         ),
       );
+    const acked = send(ack, ({ receipts }) => this.#ack(receipts));
     await Promise.all([
-      send(ack, ({ receipts }) => this.#ack(receipts)),
       send(release, ({ receipts }) => this.#release(receipts)),
       send(sleep, ({ receipts }) => this.#sleep(receipts)),
       sendFailures(fail, 'POST /v1/queues/{id}/nack'),
-      sendFailures(deadLetter, 'POST /v1/queues/{id}/dead-letter'),
+      // Only the first unsettled message of a FIFO group can become a dead letter.
+      acked.then(() => sendFailures(deadLetter, 'POST /v1/queues/{id}/dead-letter')),
     ]);
     await this.#reportLastFailures(settlements.filter((_, at) => verdicts[at] !== 'retry'));
     return verdicts;
