@@ -19,6 +19,8 @@ const HAS_FRAMES =
     : !NODE_FLAGS.includes('--no-async-context-frame');
 const OWNER = Symbol('owner');
 
+/** It can be failed until it has ended. */
+type Attempt = { fail: ((error: Error) => void) | undefined };
 type Marked = { [OWNER]?: ((error: Error) => void) | undefined };
 
 const marking = createHook({
@@ -54,27 +56,35 @@ function turnEnd(): (() => void)[] {
   return (due = callbacks);
 }
 
+/** A timer or socket keeps the owner after the attempt, so this must not see the attempt's promise and its error. */
+function ownerOf({ queue, attributes, job, id }: Parameters<Executor>[1], attempt: Attempt): (error: Error) => void {
+  const fields = { queue, job: attributes.job, id: job?.id ?? id };
+  return (error) => {
+    log('WARNING', 'unhandled-rejection', { ...fields, error: textOf(error) });
+    attempt.fail?.(error);
+  };
+}
+
 export function owningRejections(execute: Executor): Executor {
   return (job, delivery, timeoutMs) => {
     if (hasOwnPolicy()) return execute(job, delivery, timeoutMs);
     if (HAS_FRAMES) marking.enable();
     return new Promise((resolve, reject) => {
-      let isRunning = true;
-      const owner = (error: Error): void => {
-        const { queue, attributes, job: { id } = delivery } = delivery;
-        log('WARNING', 'unhandled-rejection', { queue, job: attributes.job, id, error: textOf(error) });
-        reject(error);
-        if (isRunning) delivery.cancel(error);
+      const attempt: Attempt = {
+        fail(error) {
+          reject(error);
+          delivery.cancel(error);
+        },
       };
       // Node.js reports a rejection only after the microtasks in which the handler may have returned.
       const end = <T>(settle: (value: T) => void, value: T): number =>
         turnEnd().push(() => {
-          isRunning = false;
+          attempt.fail = undefined;
           settle(value);
         });
       // Scheduled now, a quick job ends before the worker plans its next requests.
       turnEnd();
-      owners.run(owner, execute, job, delivery, timeoutMs).then(
+      owners.run(ownerOf(delivery, attempt), execute, job, delivery, timeoutMs).then(
         (result) => end(resolve, result),
         (error) => end(reject, error),
       );
