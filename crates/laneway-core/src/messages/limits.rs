@@ -149,9 +149,14 @@ impl Queue {
     /// them.
     pub(crate) fn usage_metadata(&self) -> BTreeMap<String, String> {
         let entry = |flag: Flag| self.settings.metadata.get_key_value(flag.key());
-        let entries = [Flag::Priorities, Flag::Keys, Flag::KeepsDeadJobs]
-            .into_iter()
-            .filter_map(entry);
+        let entries = [
+            Flag::Priorities,
+            Flag::Keys,
+            Flag::KeepsDeadJobs,
+            Flag::InheritedRetention,
+        ]
+        .into_iter()
+        .filter_map(entry);
         let entries = entries.chain(self.settings.metadata.iter().filter(|(key, _)| is_exception(key)));
         entries.map(|(key, value)| (key.clone(), value.clone())).collect()
     }

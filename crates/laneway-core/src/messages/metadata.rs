@@ -63,6 +63,8 @@ settings! {
         SharedTenantSlots = "laneway.sharedTenantSlots", (8, "shared slots of tenants");
         /// The broker created the queue, for another queue's failed jobs.
         KeepsDeadJobs = "laneway.keepsDeadJobs", (9, "a queue for failed jobs");
+        /// A user took such a queue over without naming a retention, so it has kept the broker's.
+        InheritedRetention = "laneway.inheritedRetention", (9, "a queue for failed jobs");
         Encrypted = "laneway.encrypted", (3, "encryptionEnabled");
         /// The queue has had a message with a priority. It stays on.
         Priorities = "laneway.priorities", (3, "priority");

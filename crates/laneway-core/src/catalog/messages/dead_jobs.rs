@@ -48,6 +48,7 @@ impl CatalogMachine {
         };
         let mut patch = new.settings;
         patch.set_flag(Flag::KeepsDeadJobs, false);
+        patch.set_flag(Flag::InheritedRetention, patch.retention_seconds.is_none());
         queue.settings = self.messages().patched(&queue, &base, &patch)?;
         queue.updated = self.stamps().wall;
         let queue = self.publish_queue(queue);

@@ -22,7 +22,7 @@ impl CatalogMachine {
             // The broker chooses this flag, so it is not compared.
             let flag = Flag::SharedTenantSlots;
             new.settings.set_flag(flag, queue.has(flag));
-            let defaults = Settings {
+            let mut defaults = Settings {
                 metadata: queue.usage_metadata(),
                 dead_letter: queue
                     .settings
@@ -31,6 +31,9 @@ impl CatalogMachine {
                     .filter(DeadLetterPolicy::is_implicit),
                 ..Settings::default()
             };
+            if queue.has(Flag::InheritedRetention) {
+                defaults.retention_seconds = queue.settings.retention_seconds;
+            }
             let base = if new.compare_given_only {
                 &queue.settings
             } else {

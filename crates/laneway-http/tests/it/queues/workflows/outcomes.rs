@@ -106,6 +106,23 @@ async fn queue_for_failed_jobs_uses_no_quota_until_a_user_creates_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn create_that_takes_over_a_queue_for_failed_jobs_keeps_its_retention_and_can_be_repeated() {
+    let broker = &Broker::start().await;
+    create(broker, json!({"name": "q"})).await;
+    send(broker, "q", json!([named("a", 1)])).await;
+    let message = next(broker, "q").await;
+    finish(broker, "nack", &message, json!({})).await;
+    until_failed(broker, &message).await;
+
+    let own = json!({"name": "q-dead"});
+    broker.post("/v1/queues", &own).await.expect(201);
+    broker.post("/v1/queues", &own).await.expect(200);
+    let with = |retention: &str| json!({"name": "q-dead", "retention": retention});
+    broker.post("/v1/queues", &with("14d")).await.expect(200);
+    broker.post("/v1/queues", &with("4d")).await.expect(409);
+}
+
+#[tokio::test(start_paused = true)]
 async fn large_dead_letters_have_all_moved_when_the_request_returns() {
     let broker = &Broker::start().await;
     create_pair(broker, "q").await;
