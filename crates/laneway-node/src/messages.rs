@@ -6,6 +6,7 @@
 
 mod adapter;
 mod attempt;
+mod by_partition;
 pub(crate) mod consumer;
 pub(crate) mod controls;
 pub(crate) mod counts;

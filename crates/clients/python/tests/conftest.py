@@ -161,7 +161,7 @@ def proxied(proxy):
 
 
 @contextmanager
-def _running(worker):
+def running(worker):
     thread = threading.Thread(target=worker.run)
     thread.start()
     try:
@@ -173,7 +173,7 @@ def _running(worker):
 
 def working(queue, **options):
     """Runs the queue's jobs during a `with` block."""
-    return _running(queue.job_worker(**options))
+    return running(queue.job_worker(**options))
 
 
 class Queue:
@@ -201,7 +201,7 @@ class Queue:
 
     def working(self, handler, **options):
         group = {"group": "g"} if self.kind == "lane" else {}
-        return _running(self.api.worker(handler, **options, **group))
+        return running(self.api.worker(handler, **options, **group))
 
     def take(self, count):
         """Handles at least `count` messages, and returns all that were handled."""

@@ -2,10 +2,9 @@
 
 import asyncio
 import threading
-from contextlib import contextmanager
 
 import pytest
-from conftest import WAIT, Queue, each_kind, ordered_kinds, wait_until
+from conftest import WAIT, Queue, each_kind, ordered_kinds, running, wait_until
 
 import laneway
 from laneway.testing import inline
@@ -13,17 +12,9 @@ from laneway.testing import inline
 pytestmark = pytest.mark.usefixtures("short_polls")
 
 
-@contextmanager
 def batches(queue, handler, **options):
     group = {"group": "g"} if queue.kind == "lane" else {}
-    worker = queue.api.batch_worker(handler, retry_delay=0, **group, **options)
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
-        yield worker
-    finally:
-        worker.stop()
-        thread.join()
+    return running(queue.api.batch_worker(handler, retry_delay=0, **group, **options))
 
 
 def values(messages):
@@ -122,9 +113,9 @@ def test_a_handler_that_timed_out_cannot_fail_the_good_messages(url, client, nam
     async def main():
         async with laneway.AsyncClient(url) as other:
             worker = other.message_queue(name).batch_worker(store, size=2, timeout=0.2)
-            running = asyncio.create_task(worker.run())
+            run = asyncio.create_task(worker.run())
             await asyncio.to_thread(wait_until, queue.api.dead_letters)
-        await running
+        await run
 
     asyncio.run(main())
     assert values(queue.api.dead_letters()) == ["hangs"]

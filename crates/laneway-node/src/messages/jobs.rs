@@ -3,7 +3,6 @@
 
 pub(crate) mod actions;
 pub(crate) mod arguments;
-mod by_partition;
 pub(crate) mod context;
 pub(crate) mod declared;
 pub(crate) mod delete;

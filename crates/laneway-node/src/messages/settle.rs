@@ -1,14 +1,11 @@
 //! Ack, nack, release and visibility changes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
-use laneway_core::ids::PartitionId;
+use futures_util::future::BoxFuture;
 use laneway_core::internal::jobs::NackReason;
-use laneway_core::messages::{MessageReply, Operation, Settle};
-use laneway_core::slots::SlotTable;
+use laneway_core::messages::{Operation, Settle};
 use laneway_raft::FeatureLevel;
 
 use super::idempotency::idempotency;
@@ -19,7 +16,6 @@ use super::leader::{Apply, Indexed};
 use super::{
     Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest, validate,
 };
-use crate::routing::Route;
 
 /// A nack's error text stays in memory, so it is cut to this length.
 const ERROR_BYTES_MAX: usize = 1_024;
@@ -163,51 +159,6 @@ impl Messages {
         self.apply_to_receipts(&valid, all, settle).await
     }
 
-    /// Calls `apply` for each partition that has some of the receipts, and puts their results in `all`.
-    pub(super) async fn apply_to_receipts<F: Future<Output = Option<Result<MessageReply, Error>>>>(
-        &self,
-        valid: &[Indexed],
-        mut all: Vec<SettleResult>,
-        apply: impl Fn(Route, Vec<Indexed>) -> F,
-    ) -> Result<Vec<SettleResult>, Error> {
-        let mut pending = valid.to_vec();
-        let (mut failures, mut all_failed) = (Vec::new(), true);
-        while !pending.is_empty() {
-            let table = self.router.slots();
-            let mut parts: BTreeMap<_, Vec<Indexed>> = BTreeMap::new();
-            for item in std::mem::take(&mut pending) {
-                parts
-                    .entry(table.route(item.1.position.lane.slot()))
-                    .or_default()
-                    .push(item);
-            }
-            let calls = parts.iter().map(|(route, part)| apply(*route, part.clone()));
-            let replies = join_all(calls.collect::<Vec<_>>()).await;
-            for ((route, part), reply) in parts.into_iter().zip(replies) {
-                match reply {
-                    None => pending.extend(part),
-                    Some(Ok(MessageReply::Settled { results, .. })) => {
-                        all_failed = false;
-                        for (index, result) in covered(&table, route.partition(), valid, results.len())
-                            .into_iter()
-                            .zip(results)
-                        {
-                            all[index] = result.map_err(SettleError::Rejected);
-                        }
-                    }
-                    Some(reply) => {
-                        let error = reply.map_or_else(|error| error, |other| Error::of_reply(&other));
-                        for (index, _) in part {
-                            all[index] = Err(SettleError::Failed(error.clone()));
-                        }
-                        failures.push(error);
-                    }
-                }
-            }
-        }
-        Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
-    }
-
     /// The limit of one result. Fails if those within it are too large for one command.
     async fn result_bytes_max(&self, extras: &[Extras]) -> Result<usize, Error> {
         let sizes = || extras.iter().filter_map(|it| it.value.as_ref()).map(Bytes::len);
@@ -302,21 +253,4 @@ fn parse(
         }
     }
     (valid, all)
-}
-
-/// The indexes that a partition's results stand for. A reply that was recorded before a split covers both
-/// halves.
-fn covered(table: &SlotTable, partition: PartitionId, receipts: &[Indexed], results: usize) -> Vec<usize> {
-    let indexes_at = |count| -> Vec<usize> {
-        let then = |id| table.predecessor(id, count);
-        let here = receipts
-            .iter()
-            .filter(|(_, receipt)| then(table.owner(receipt.position.lane.slot())) == then(partition));
-        here.map(|(index, _)| *index).collect()
-    };
-    (table.initial()..=table.count())
-        .rev()
-        .map(indexes_at)
-        .find(|indexes| indexes.len() == results)
-        .unwrap_or_default()
 }

@@ -11,10 +11,10 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::by_partition::{Part, PartReply, Results};
 use super::settling::{Extras, Settling};
 use crate::api::RequestError;
 use crate::budget;
+use crate::messages::by_partition::{Part, PartReply, Results};
 use crate::messages::leader::Leader;
 use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
 use crate::messages::{
@@ -71,7 +71,7 @@ impl Messages {
         let grant = budget::reserve(call_bytes..=call_bytes * calls_max as u64).await?;
         let calls_max = usize::try_from(grant.bytes() / call_bytes).unwrap_or(1);
         let (queue, all) = (&*queue, vec![Err(SettleError::Malformed); sleeps.len()]);
-        let slept = self.by_partition(all, pending, calls_max, |route, part: Part| {
+        let slept = self.by_partition(all, &pending, calls_max, |route, part: Part| {
             Box::pin(async move {
                 if let Err(error) = self.log_before_sleep(queue, logs, route, &part).await? {
                     return Some(Err(error));

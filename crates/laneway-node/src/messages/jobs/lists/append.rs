@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Entry, Run, Span};
 use crate::api::RequestError;
-use crate::messages::jobs::by_partition::{Part, PartReply, Results};
+use crate::messages::by_partition::{Part, PartReply, Results};
 use crate::messages::jobs::errors::failed;
 use crate::messages::jobs::records::{RESULT_BYTES_MAX, Response};
 use crate::messages::leader::Leader;
@@ -62,11 +62,11 @@ impl Messages {
         let bytes = sealed.values().flat_map(|item| &item.entries).map(Bytes::len);
         let size = ((Slot(0), ""), bytes.sum::<usize>() as u64);
         let _reserved = self.quotas.admit_send(&queue, once(size)).await?;
-        let pending = sealed
+        let pending: Part = sealed
             .iter()
             .map(|(index, item)| (*index, item.receipt))
             .collect();
-        let appended = self.by_partition(all, pending, usize::MAX, |route, part: Part| {
+        let appended = self.by_partition(all, &pending, usize::MAX, |route, part: Part| {
             let items = part.iter().map(|(index, _)| sealed[index].clone()).collect();
             let queue = queue.queue_id();
             Box::pin(self.append_by(route, AppendEntries { queue, items }))
