@@ -58,32 +58,47 @@ fn node_that_does_not_answer_is_told_after_the_timeout() {
     }
 }
 
-#[test]
-fn push_warns_of_an_unknown_outcome_if_any_attempt_had_one() {
+/// The address of a server that gives these errors in turn to the requests that start with `prefix`, and 404
+/// to all others.
+fn failing_server(prefix: &'static str, errors: [(u16, &'static str); 2]) -> String {
     use std::io::{Read, Write};
 
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let mut errors = errors.into_iter();
+        for mut caller in listener.incoming().flatten() {
+            let mut start = vec![0; prefix.len()];
+            caller.read_exact(&mut start).unwrap();
+            let (status, code) = if start == prefix.as_bytes() {
+                errors.next().unwrap()
+            } else {
+                (404, "not_found")
+            };
+            let body = serde_json::json!({"error": "no", "code": code}).to_string();
+            let head = format!(
+                "HTTP/1.1 {status} No\r\nconnection: close\r\ncontent-length: {}",
+                body.len()
+            );
+            write!(caller, "{head}\r\n\r\n{body}").unwrap();
+            drop(caller.read_to_end(&mut Vec::new()));
+        }
+    });
+    address
+}
+
+#[test]
+fn job_follow_repeats_its_first_request_during_a_failover() {
+    let address = failing_server("GET /v1/jobs/", [(503, "no_leader"), (403, "forbidden")]);
+    let output = output(&["ctl", "--url", &address, "job", "follow", "7"]);
+    let told = String::from_utf8_lossy(&output.stderr);
+    assert!(told.contains("forbidden"), "{told}");
+}
+
+#[test]
+fn push_warns_of_an_unknown_outcome_if_any_attempt_had_one() {
     for (first, warns) in [("outcome_unknown", true), ("superseded", false)] {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        std::thread::spawn(move || {
-            let mut pushes = [(503, first), (403, "forbidden")].into_iter();
-            for mut caller in listener.incoming().flatten() {
-                let mut method = [0; 4];
-                caller.read_exact(&mut method).unwrap();
-                let (status, code) = if &method == b"POST" {
-                    pushes.next().unwrap()
-                } else {
-                    (404, "not_found")
-                };
-                let body = serde_json::json!({"error": "no", "code": code}).to_string();
-                let head = format!(
-                    "HTTP/1.1 {status} No\r\nconnection: close\r\ncontent-length: {}",
-                    body.len()
-                );
-                write!(caller, "{head}\r\n\r\n{body}").unwrap();
-                drop(caller.read_to_end(&mut Vec::new()));
-            }
-        });
+        let address = failing_server("POST", [(503, first), (403, "forbidden")]);
         let output = output(&["ctl", "--url", &address, "push", "orders", "1"]);
         let told = String::from_utf8_lossy(&output.stderr);
         assert!(told.contains("forbidden"), "{told}");
