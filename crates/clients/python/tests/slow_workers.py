@@ -32,6 +32,9 @@ COMMANDS = {
 WAIT = 600
 OUTAGE_SECONDS = 40  # The default lease is 30 s.
 CRASHING = range(3)
+# Each crash takes a lease, so ten attempts would take too long. With four, a last attempt could start
+# while the test holds another suspect for longer than its isolation lasts.
+CRASH_ATTEMPTS = 5
 MIX = (["plain"] * 9 + ["sleep"]) * 39 + ["block"]
 
 
@@ -104,8 +107,7 @@ class Jobs:
     def __init__(self, queue):
         self.handles, self._declared = [], {}
         for name in ("plain", "block", "sleep", "crash"):
-            # Each crash takes a lease, so ten attempts would take too long.
-            options = {"max_attempts": 4} if name == "crash" else {}
+            options = {"max_attempts": CRASH_ATTEMPTS} if name == "crash" else {}
             self._declared[name] = queue.declare(name, **options)(lambda n, hold: None)
 
     def send(self, names, hold=""):
@@ -196,9 +198,10 @@ def test_only_the_crashing_jobs_become_dead_letters(language, tmp_path, monkeypa
         assert [jobs.handles[n].result(WAIT) for n in good] == [2 * n for n in good]
         wait_until(lambda: len(queue.dead_letters()) >= len(CRASHING))
         dead = sorted((each.data["n"], each.attempts) for each in queue.dead_letters())
-        assert dead == [(n, 4) for n in CRASHING]
+        assert dead == [(n, CRASH_ATTEMPTS) for n in CRASHING]
         # Suspects run apart, so none lost its last attempt to the crash of another.
-        assert {each["n"] for each in events("resume", CRASHING) if each["attempt"] == 4} == set(CRASHING)
+        last = [each for each in events("resume", CRASHING) if each["attempt"] == CRASH_ATTEMPTS]
+        assert {each["n"] for each in last} == set(CRASHING)
         crashes = {each["pid"]: -signal.SIGKILL for each in events("resume", CRASHING)}
         assert {each.pid: each.returncode for each in supervisor.processes if each.poll()} == crashes
 
