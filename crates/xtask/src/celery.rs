@@ -20,11 +20,14 @@ use crate::repo::{self, run, say};
 const NEWEST: Release = Release {
     celery: "5.7.0",
     kombu: "5.7.0",
+    redis: None,
 };
 /// What most applications pin.
 const PINNED: Release = Release {
     celery: "5.6.3",
     kombu: "5.6.2",
+    // The newest that its kombu supports. Version 8 times out the blocking reads of its tests.
+    redis: Some("6.4.0"),
 };
 
 /// These tests of Celery 5.6 start their own worker, and two workers in a process would share one event loop.
@@ -87,6 +90,8 @@ enum Part {
 struct Release {
     celery: &'static str,
     kombu: &'static str,
+    /// Replaces the version of redis-py in `requirements.txt`.
+    redis: Option<&'static str>,
 }
 
 pub(crate) fn run_all(args: CeleryArgs) -> Result<()> {
@@ -154,28 +159,37 @@ fn pytest(venv: &Path, arguments: &[String]) -> Command {
     pytest
 }
 
+fn pip_install(venv: &Path) -> Command {
+    let mut uv = python(&work().join("tools"));
+    uv.args(["-m", "uv", "pip", "install", "--quiet", "--python"])
+        .arg(venv);
+    uv
+}
+
 /// Returns an environment with the requirements and our package.
 fn install(name: &str, requirements: &[&str]) -> Result<PathBuf> {
     let venv = work().join(name);
     run(Command::new("python3")
         .args(["-m", "venv", "--without-pip"])
         .arg(&venv))?;
-    run(python(&work().join("tools"))
-        .args(["-m", "uv", "pip", "install", "--quiet", "--python"])
-        .arg(&venv)
+    run(pip_install(&venv)
         .args(requirements)
         .args(["--reinstall-package", "laneway"])
         .arg(repo::root().join(format!("{PACKAGE}[celery]"))))?;
     Ok(venv)
 }
 
-fn install_celery(Release { celery, kombu }: Release) -> Result<PathBuf> {
+fn install_celery(Release { celery, kombu, redis }: Release) -> Result<PathBuf> {
     let requirements = [
         "--requirement=requirements.txt",
         &format!("celery=={celery}"),
         &format!("kombu=={kombu}"),
     ];
-    install(&format!("python-{celery}"), &requirements)
+    let venv = install(&format!("python-{celery}"), &requirements)?;
+    if let Some(redis) = redis {
+        run(pip_install(&venv).arg(format!("redis=={redis}")))?;
+    }
+    Ok(venv)
 }
 
 fn run_application(name: &str, requirements: &[&str], binary: &Path) -> Result<()> {
