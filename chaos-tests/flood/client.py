@@ -109,6 +109,11 @@ class Connection:
     def receive(self) -> Response:
         with http.client.HTTPResponse(self.socket) as response:
             response.begin()
+            if response.getheader("content-type", "").startswith("text/event-stream"):
+                # It stays open while its job runs. A heartbeat shows that all stored events have come.
+                while (line := response.readline()) and not line.startswith(b":"):
+                    pass
+                return Response(response.status, b"")
             body = response.read(MIB)
             while response.read(MIB):
                 pass
