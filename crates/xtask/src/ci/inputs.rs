@@ -36,7 +36,7 @@ pub(crate) fn is_unit_test(file: &str) -> bool {
 }
 
 /// A path here stands for all files whose path starts with it. One after a `!` is an exception to the
-/// other paths.
+/// other paths, and to the crates of programs.
 #[derive(Clone, Copy)]
 pub(crate) enum Inputs<'a> {
     /// The whole tree, except these paths.
@@ -126,7 +126,8 @@ impl Tree {
                 let crates = self.crates(packages, false)?;
                 Box::new(move |file| {
                     let is_compiled = within(file, &crates).is_some_and(|rest| !rest.starts_with("tests"));
-                    is_compiled && !is_unit_test(file) || is_among(file, paths) || is_build_file(file)
+                    let is_compiled = is_compiled && !is_unit_test(file) && !is_excepted(file, paths);
+                    is_compiled || is_among(file, paths) || is_build_file(file)
                 })
             }
             Inputs::Tests(package, paths) | Inputs::UnitTests(package, paths) => {
@@ -209,8 +210,12 @@ impl Tree {
 }
 
 fn is_among(file: &str, paths: &[&str]) -> bool {
+    paths.iter().any(|path| file.starts_with(path)) && !is_excepted(file, paths)
+}
+
+fn is_excepted(file: &str, paths: &[&str]) -> bool {
     let mut exceptions = paths.iter().filter_map(|path| path.strip_prefix('!'));
-    paths.iter().any(|path| file.starts_with(path)) && !exceptions.any(|path| file.starts_with(path))
+    exceptions.any(|path| file.starts_with(path))
 }
 
 fn is_build_file(file: &str) -> bool {

@@ -228,6 +228,7 @@ mod tests {
             steps("crates/clients/python/tests/test_waits.py"),
             "dist licenses build test older-celery frameworks faults rotations workers any-language"
         );
+        assert_eq!(steps("chaos-tests/flood"), format!("{rust} flood"));
         assert_eq!(steps("docs/adr"), "licenses test");
         let of_the_engine = steps("crates/laneway-core/src/lib.rs");
         assert_eq!(of_the_engine.split(' ').count(), RELEASE.len());

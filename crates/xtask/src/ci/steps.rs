@@ -28,7 +28,10 @@ const RUST: Inputs = Without(&[
     "crates/xtask/mutants/",
 ]);
 /// For steps that run neither the Python nor the TypeScript library.
-const BROKER: Inputs = Programs(&["laneway-server", "chaos-tests"], &["cluster-config/"]);
+const BROKER: Inputs = Programs(
+    &["laneway-server", "chaos-tests"],
+    &["cluster-config/", "!chaos-tests/flood/"],
+);
 /// For steps that run those libraries, but no tests of them or of the Rust crates.
 const LIBRARIES: Inputs = All(&[
     BROKER,
@@ -210,7 +213,7 @@ pub(super) const RELEASE: &[Step] = &[
     // Each mutant has its own inputs.
     Step::new("mutants", Lint, Xtask("mutants --record")),
     Step::new("instructions", Quiet, Measure("bench instructions --check")).reading(PACKAGED),
-    Step::new("flood", Quiet, Measure("flood")).reading(PACKAGED),
+    Step::new("flood", Quiet, Measure("flood")).reading(All(&[PACKAGED, files(&["chaos-tests/flood/"])])),
     Step::new("clock", Quiet, Disturb("chaos clock")).reading(PACKAGED),
     Step::new(
         "failover",
