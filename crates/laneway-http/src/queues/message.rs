@@ -22,9 +22,11 @@ use crate::{json, stamp};
 
 pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
-    let call = Call::read(gateway, request, &[]).await?;
+    let mut call = Call::read(gateway, request, &[]).await?;
     let trace_parent = call.trace_parent();
     let body: wire::JobBatch = call.body()?;
+    // The payloads are copied once more, and the reserved peak has room for two copies.
+    call.free_body();
     let queue = call.queue().await?;
     let mut messages = Vec::with_capacity(body.messages.len());
     for (index, message) in body.messages.into_iter().enumerate() {

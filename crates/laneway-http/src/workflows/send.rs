@@ -24,6 +24,7 @@ const WAIT_SECONDS_MAX: u32 = 60;
 pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let mut call = Call::read(gateway, request, &[]).await?;
     let body: wire::SendJobRequest = call.body()?;
+    call.free_body();
     let queue = call.queue().await?;
     let wait_seconds = body.wait_time.unwrap_or(0);
     if wait_seconds > WAIT_SECONDS_MAX {
