@@ -70,7 +70,8 @@ fn message(job: wire::SendJobRequest) -> Result<JobMessage, String> {
             ATTRIBUTES_MAX - 1
         ));
     }
-    message.body = without_whitespace(job.arguments.as_ref().map_or("{}", |value| value.get()));
+    let arguments = job.arguments.map_or_else(|| "{}".into(), Box::<str>::from);
+    message.body = without_whitespace(arguments.into_string());
     message.keep = job.keep.or(Some(KEEP_SECONDS));
     (message.delay, message.deliver_at) = (job.delay, job.deliver_at);
     (message.group_id, message.dedup_id) = (job.group_id, job.dedup_id);
@@ -81,15 +82,14 @@ fn message(job: wire::SendJobRequest) -> Result<JobMessage, String> {
 }
 
 /// Compacts valid JSON. Parsing it would round its numbers and reorder its keys.
-fn without_whitespace(json: &str) -> String {
+fn without_whitespace(mut json: String) -> String {
     let (mut in_string, mut is_escaped) = (false, false);
-    let mut text = json.to_owned();
-    text.retain(|c| {
+    json.retain(|c| {
         in_string ^= c == '"' && !is_escaped;
         is_escaped = c == '\\' && !is_escaped;
         in_string || !c.is_ascii_whitespace()
     });
-    text
+    json
 }
 
 async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<Accepted, ApiError> {
