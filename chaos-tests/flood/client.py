@@ -110,7 +110,9 @@ class Connection:
         with http.client.HTTPResponse(self.socket) as response:
             response.begin()
             if response.getheader("content-type", "").startswith("text/event-stream"):
-                # It stays open while its job runs. A heartbeat shows that all stored events have come.
+                # It begins with a comment, and stays open while its job runs. The next comment is a
+                # heartbeat, which follows the stored events.
+                response.readline()
                 while (line := response.readline()) and not line.startswith(b":"):
                     pass
                 return Response(response.status, b"")
