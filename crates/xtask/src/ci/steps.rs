@@ -153,7 +153,8 @@ pub(super) const RELEASE: &[Step] = &[
     Step::new("rotations", Heavy, Xtask("libraries --only rotations")).reading(PYTHON_TESTS),
     Step::new("workers", Heavy, Xtask("libraries --only workers"))
         .reading(All(&[PYTHON_TESTS, files(&["docs/tutorial.md"])])),
-    Step::new("any-language", Light, Xtask("libraries --only any-language"))
+    // Not `Light`, because it reinstalls the Python library that the steps above run.
+    Step::new("any-language", Heavy, Xtask("libraries --only any-language"))
         .reading(All(&[PYTHON_TESTS, files(&["docs/any-language.md"])])),
     // It builds the old tests of the Rust client as a test of the server.
     Step::new("upgrade", Heavy, Xtask("upgrade")).reading(All(&[LIBRARIES, Tests("laneway-server", &[])])),
