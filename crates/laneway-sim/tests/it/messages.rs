@@ -36,12 +36,24 @@ enum Scope {
     Lists,
 }
 
+impl Scope {
+    /// Seeds known to lead to rare cases. Trying them early only shortens the search.
+    fn shortcuts(self) -> &'static [u64] {
+        match self {
+            Self::Sleeps => &[2, 6, 95],
+            _ => &[],
+        }
+    }
+}
+
 /// `MESSAGE_MODEL_SEEDS` asks for a longer search. `wanted` are the [`kinds`] of reply that must occur.
 fn run(scope: Scope, wanted: &[&str]) {
     let seeds = std::env::var("MESSAGE_MODEL_SEEDS")
         .map_or_else(|_| cases(2, SEEDS), |text| text.parse().expect("a number"));
     let mut seen = BTreeSet::new();
-    for seed in 0..(4 * SEEDS).max(seeds) {
+    let mut order = Vec::from_iter(0..(4 * SEEDS).max(seeds));
+    order.sort_by_key(|seed| *seed >= seeds && !scope.shortcuts().contains(seed));
+    for seed in order {
         // A short search goes on until it has seen every wanted reply.
         if seed < seeds || wanted.iter().any(|kind| !seen.contains(*kind)) {
             run_seed(seed, scope, &mut seen).unwrap_or_else(|failure| panic!("{failure}"));

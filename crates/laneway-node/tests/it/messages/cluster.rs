@@ -152,7 +152,11 @@ async fn receives_that_overlap_under_one_key_lose_no_message() {
         }
         let receive = async |after_ms| {
             advance(after_ms).await;
-            q.api.receive(&q.queue, up_to(1), Some(&key)).await.unwrap()
+            let request = ReceiveRequest {
+                visibility_seconds: Some(60),
+                ..up_to(1)
+            };
+            q.api.receive(&q.queue, request, Some(&key)).await.unwrap()
         };
         cluster.set_extra_latency(Duration::from_millis(100));
         let (abandoned, repeated) = tokio::join!(receive(start_ms), receive(start_ms + 100));
@@ -167,7 +171,7 @@ async fn receives_that_overlap_under_one_key_lose_no_message() {
         assert_eq!(sorted(&dlq.drain(ack).await), others);
         assert_eq!(q.counts().await.in_flight, 1);
 
-        advance(601_000).await;
+        advance(61_000).await;
         assert_eq!(numbers(&q.drain(nack).await), [held; 2]);
         assert_eq!(numbers(&dlq.drain(ack).await), [held]);
         return cluster.stop().await;
