@@ -5,8 +5,7 @@ Every workflow has two parallel jobs and a third that waits for them. A result i
 writes for a task that returns a small number. Each part starts its own node. It uses plain HTTP, and needs Linux.
 
 The first half of the items warms the node up. The figures are the growth during the second half, beside the total
-growth, which includes what a node keeps once for each slot and its caches. The acks of each receive stay in the
-account for ten minutes, so with many queues give `--quiet 620` to see what lasts.
+growth, which includes what a node keeps once for each slot and its caches.
 """
 
 import argparse
@@ -34,6 +33,8 @@ JOB_BYTES_MAX = 16
 ACCOUNT = r'memory_bytes\S*kind="partitions"\S*'
 # What the log still holds does not show as lasting use of the disk, so it is kept short.
 STORAGE = "[storage]\nwal_segment_bytes = 4194304\nwal_segments_max = 2\n"
+# Remembered acks would hide what stays for a day, and a quiet partition drops them only at its next write.
+LIMITS = "[limits]\nkept_answers_max = 100\n"
 
 
 @dataclass
@@ -94,7 +95,7 @@ class Node:
 @contextmanager
 def start(binary: str, port: int) -> Iterator[Node]:
     with tempfile.TemporaryDirectory(dir=os.getcwd()) as folder:
-        Path(folder, "cluster.toml").write_text("partitions = 4\nreplicas = 1\n")
+        Path(folder, "cluster.toml").write_text(f"partitions = 4\nreplicas = 1\n{LIMITS}")
         config = Path(folder, "node.toml")
         config.write_text(
             f'node = 1\nlisten = "127.0.0.1:{port}"\ndata_dir = "data"\nlog_level = "error"\n{STORAGE}'
@@ -187,7 +188,7 @@ def main() -> None:
     parser.add_argument("--only", choices=["workflows", "celery"])
     parser.add_argument("--queues", type=int, default=CLIENTS, help=f"at least {CLIENTS}")
     parser.add_argument(
-        "--quiet", type=int, default=20, help="seconds without a fall of the account before a reading"
+        "--quiet", type=int, default=40, help="seconds without a fall of the account before a reading"
     )
     parser.add_argument("--port", type=int, default=int(os.environ.get("LW_PORT", "6632")))
     options, job_bytes = parser.parse_args(), 0.0
