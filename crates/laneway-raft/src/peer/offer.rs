@@ -43,8 +43,11 @@ impl FeatureLevel {
     /// Every stored form and peer call that release 0.9 adds.
     #[doc(hidden)]
     pub const RELEASE_0_9: Self = Self(9);
+    /// Every stored form and peer call that release 0.10 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_10: Self = Self(10);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::RELEASE_0_9;
+    pub const LATEST: Self = Self::RELEASE_0_10;
 }
 
 impl fmt::Display for FeatureLevel {
