@@ -12,8 +12,8 @@ pub(crate) use self::upgrade::{UpgradeArgs, check_names, test_upgrade};
 use crate::repo::{self, run};
 
 /// The commit of the previous release.
-pub(crate) const PREVIOUS: &str = "a7e9321d";
-const PREVIOUS_VERSION: &str = "0.8.0";
+pub(crate) const PREVIOUS: &str = "827f641c";
+const PREVIOUS_VERSION: &str = "0.9.0";
 
 /// The commit of 0.2, the oldest release that can be upgraded one node at a time.
 const OLDEST_ROLLING: &str = "3da74542";

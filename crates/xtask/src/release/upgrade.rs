@@ -22,52 +22,12 @@ use crate::walkthrough;
 /// The differences that are no faults: they correct a wrong result, close a security hole, or change only
 /// internals that an old test relies on. Each has the check that finds it, the name under which it is
 /// reported, and the reason. A new release starts with an empty list.
-#[rustfmt::skip]
-const ACCEPTED: &[(Check, &str, &str)] = &[
-    (Check::Python, "test_options.py::test_the_table_has_each_option_with_its_default[Message queue options]", NEW_OPTIONS),
-    (Check::Python, "test_options.py::test_the_table_has_each_option_with_its_default[Lane queue options]", NEW_OPTIONS),
-    (Check::Python, "test_options.py::test_the_table_has_each_flag_of_the_worker_command", NEW_OPTIONS),
-    (Check::Python, "test_worker_rules.py::test_only_last_attempts_wait_for_a_suspect", ISOLATION),
-    (Check::Python, "test_worker_rules.py::test_a_parent_keeps_its_child_out_only_for_a_time[suspect last-3-10]", ISOLATION),
-    (Check::Python, "test_worker_rules.py::test_a_parent_keeps_its_child_out_only_for_a_time[last suspect-3-10]", ISOLATION),
-    (Check::Python, "test_worker_rules.py::test_a_parent_keeps_its_child_out_only_for_a_time[suspect suspect-3-10]", ISOLATION),
-    (Check::Python, "test_job_functions.py::test_a_job_backs_off_if_its_queue_has_no_dead_letter_queue", OWN_LIMIT),
-    (Check::Python, "test_attempts.py::test_a_spent_task_that_cannot_be_cancelled_is_held", OWN_LIMIT),
-    (Check::Python, "test_job_functions.py::test_what_no_retry_can_fix_is_dead_lettered_at_once", PROGRESS),
-    (Check::Python, "test_failures.py::test_a_stack_starts_at_the_jobs_function[--concurrency]", PROGRESS),
-    (Check::Python, "test_failures.py::test_a_stack_starts_at_the_jobs_function[--processes]", PROGRESS),
-    (Check::Python, "test_planner.py::test_case[a worker that keeps up spreads its spare handlers over three nodes]", FEWER_POLLS),
-    (Check::Python, "test_planner.py::test_case[a poll is replaced at its node]", FEWER_POLLS),
-    (Check::Python, "test_planner.py::test_case[after a standby's refusal, polls stay at one node]", FEWER_POLLS),
-    (Check::Python, "test_planner.py::test_case[without a backlog, acks go alone]", FEWER_POLLS),
-    (Check::Python, "test_planner.py::test_the_file_has_the_librarys_constants", FEWER_POLLS),
-    (Check::Python, "test_overlap.py::test_polls_spread_over_the_nodes_and_ask_only_for_spare_handlers", FEWER_POLLS),
-    (Check::Typescript, "the table \"Message queue options\" has each option", NEW_OPTIONS),
-    (Check::Typescript, "the table \"Lane queue options\" has each option", NEW_OPTIONS),
-    (Check::Typescript, "the table has each flag of the worker command", NEW_OPTIONS),
-    (Check::Typescript, "the rules hold with LANEWAY_TEST_SEED=19", ISOLATION),
-    (Check::Typescript, "a cluster that refuses a delay gets a plain release", ISOLATION),
-    (Check::Typescript, "a job backs off if its queue has no dead-letter queue", OWN_LIMIT),
-    (Check::Typescript, "a value that the broker cannot take dead-letters only its own job", PROGRESS),
-    (Check::Typescript, "a worker that keeps up spreads its spare handlers over three nodes", FEWER_POLLS),
-    (Check::Typescript, "a poll is replaced at its node", FEWER_POLLS),
-    (Check::Typescript, "after a standby's refusal, polls stay at one node", FEWER_POLLS),
-    (Check::Typescript, "without a backlog, acks go alone", FEWER_POLLS),
-    (Check::Typescript, "fifo: spare handlers wait neither for an open receive nor for acks", FEWER_POLLS),
-    (Check::Typescript, "standard: spare handlers wait neither for an open receive nor for acks", FEWER_POLLS),
-    (Check::Typescript, "polls spread over the nodes and ask only for spare handlers", FEWER_POLLS),
-    (Check::Rust, "library_jobs::hopeless_jobs_are_dead_lettered_at_once_and_an_unknown_one_is_retried", PROGRESS),
-];
-
-const NEW_OPTIONS: &str = "the old manual lacks the options that were added since";
-const ISOLATION: &str = "three lost leases isolate a job for 1 s, so that long jobs resume after deploys";
-const FEWER_POLLS: &str = "a worker opens more than one poll only as its rate of jobs rises";
-const OWN_LIMIT: &str = "a job fails at its own limit also without a dead-letter queue";
-const PROGRESS: &str = "progress that the broker cannot take no longer fails its job";
+const ACCEPTED: &[(Check, &str, &str)] = &[];
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
     "README.md",
+    "docs/production.md",
     "docs/message-queues.md",
     "docs/job-controls.md",
     "docs/topics.md",

@@ -24,13 +24,16 @@ const RUN_PAGES: [&str; 5] = [
 ];
 
 /// The commands of these pages need other nodes, keys, flags or files, so they are only parsed.
-const PARSED_PAGES: [&str; 9] = [
+const PARSED_PAGES: [&str; 12] = [
+    "docs/any-language.md",
     "docs/backup.md",
     "docs/deployment.md",
     "docs/faults.md",
+    "docs/reference/edge-cases.md",
     "docs/scaling.md",
     "docs/security.md",
     "docs/sqs.md",
+    "docs/tenants.md",
     "docs/tutorial.md",
     "docs/tyo-mq.md",
     "docs/upgrading.md",
