@@ -167,7 +167,7 @@ class SignedNote(Note):
         (bytes, "aGk=", "base64"),
         (float, 2**53 + 1, "rounded to a float"),
         (set[int], [1, 1], "loses 1 of its items"),
-        (Note, {"text": "a", "urgnet": True}, "value['urgnet'] is dropped"),
+        (Note, {"text": "a", "urgnet": True}, "value has a key that Note does not read"),
         (Note, SignedNote("a", by="b"), "sent as SignedNote, and arrives as Note"),
         (Login, Login(password="a"), "value.password is excluded"),
         (Login, {"pasword": "a"}, "a key that Login does not read"),

@@ -8,7 +8,7 @@ that workers in other languages know.
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 # One of pydantic's core schemas.
@@ -25,21 +25,38 @@ def readable(model: Any, value: object) -> object:
     return _Reader().move(model.__pydantic_core_schema__, value, by_alias=True)
 
 
+def field_names(model: Any) -> set[str]:
+    """The names and aliases of its fields, at any depth."""
+    return {
+        step
+        for schema in _schemas(model)
+        if schema.get("type") in ("model-fields", "typed-dict", "dataclass-args")
+        for name, field in _fields(schema).items()
+        for path in [[name], *_paths(name, field, by_alias=True)]
+        for step in path
+    }
+
+
 @functools.lru_cache(maxsize=1024)
 def _has_moved_fields(model: Any) -> bool:
+    return any(
+        each.get("validation_alias") != each.get("serialization_alias")
+        or each.get("validate_by_alias") is False
+        for each in _schemas(model)
+    )
+
+
+def _schemas(model: Any) -> Iterator[Schema]:
     pending, seen = [getattr(model, "__pydantic_core_schema__", None)], set()
     while pending:
         if id(part := pending.pop()) in seen:
             continue
         seen.add(id(part))
         if isinstance(part, Mapping):
-            differ = part.get("validation_alias") != part.get("serialization_alias")
-            if differ or part.get("validate_by_alias") is False:
-                return True
+            yield part
             pending += part.values()
         elif isinstance(part, (list, tuple)):
             pending += part
-    return False
 
 
 class _Reader:

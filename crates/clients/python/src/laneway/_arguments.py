@@ -15,8 +15,9 @@ from typing import Any, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from . import _aliases, _changes, _json
+from . import _aliases, _changes, _json, _validation
 from ._errors import DeadLetter
+from ._validation import Mismatch
 
 _log = logging.getLogger("laneway")
 
@@ -51,13 +52,21 @@ def _custom(kind: Any, value: object) -> object:
     """Builds the types that msgspec does not know."""
     if kind is object:
         return value
-    if hasattr(kind, "model_validate_json"):
+    if not hasattr(kind, "model_validate_json"):
+        raise Mismatch(f"{kind!r} cannot be read from JSON")
+    try:
         return kind.model_validate_json(_dumps(_aliases.readable(kind, value)))
-    raise TypeError(f"{kind!r} cannot be read from JSON")
+    except ValueError as error:
+        if not hasattr(error, "errors"):
+            raise
+        raise Mismatch(_validation.describe_model(error.errors(), kind)) from None
 
 
 def _convert(value: object, kind: Any) -> Any:
-    return value if kind is Any else msgspec.convert(value, kind, dec_hook=_custom, str_keys=True)
+    try:
+        return value if kind is Any else msgspec.convert(value, kind, dec_hook=_custom, str_keys=True)
+    except msgspec.ValidationError as error:
+        raise Mismatch(_validation.describe(error, kind)) from None
 
 
 def _arrives_as_it_is(value: object, kind: object) -> bool:
@@ -74,7 +83,7 @@ def _reject_bytes_for_text(name: str, value: object, kind: Any) -> None:
         return
     try:
         _convert(kept, kind)
-    except msgspec.ValidationError as error:
+    except Mismatch as error:
         raise ValueError(f"{name!r}: {error}") from None
 
 
@@ -107,8 +116,8 @@ def typed_result(function: Callable[..., object], value: object) -> Any:
         return value
     try:
         return _convert(value, kind)
-    except msgspec.ValidationError as error:
-        name = getattr(function, "__name__", function)
+    except Mismatch as error:
+        name = getattr(function, "__name__", type(function).__name__)
         raise TypeError(f"the result of {name!r} has the wrong type: {error}") from None
 
 
@@ -222,8 +231,8 @@ class Signature:
             values: dict[str, Any] = json.loads(_dumps(given).encode())
             for name, arrived in self._check(values).items():
                 parameter = name if name in self.types else self._others
-                if change := _changes.compare(name, given[name], arrived):
-                    _reject_bytes_for_text(name, given[name], self.types[parameter])
+                if change := _changes.compare(parameter, given[name], arrived):
+                    _reject_bytes_for_text(parameter, given[name], self.types[parameter])
                     self._report_once(parameter, change)
         except (TypeError, ValueError) as error:
             lacks_job = self._first in kwargs or len(args) > len(self._parameters)
@@ -256,11 +265,12 @@ class Signature:
         for name, value in values.items():
             parameter = name if name in self.types else self._others
             if not parameter:
-                raise ValueError(f"{name!r} is unknown")
+                # The name comes from the body, and so may be data.
+                raise ValueError(f"one is unknown; the job takes {list(self._parameters)}")
             try:
                 checked[name] = _convert(value, self.types[parameter])
-            except msgspec.ValidationError as error:
-                raise ValueError(f"{name!r}: {error}") from None
+            except Mismatch as error:
+                raise ValueError(f"{parameter!r}: {error}") from None
         return checked
 
     def encode_result(self, value: object) -> bytes:
@@ -284,5 +294,5 @@ class Signature:
     def result(self, value: object) -> Any:
         try:
             return _convert(value, self._result_type)
-        except msgspec.ValidationError as error:
+        except Mismatch as error:
             raise TypeError(f"the result of the job {self._name!r} has the wrong type: {error}") from None

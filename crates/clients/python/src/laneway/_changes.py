@@ -1,4 +1,7 @@
-"""Compares a value with what its reader will get."""
+"""Compares a value with what its reader will get.
+
+Its texts go to logs and errors, so they name declared fields, and quote neither values nor the keys of dicts.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,6 @@ _Pair = tuple[str, Any, Any]
 
 class _Changed(ValueError):
     def __init__(self, where: str) -> None:
-        # The text goes to logs, so it does not quote the value.
         super().__init__(f"{where} would arrive as another value")
 
 
@@ -99,30 +101,32 @@ def _parts(where: str, sent: Any, arrived: Any, remarks: list[str]) -> Iterator[
 
 
 def _members(where: str, sent: Mapping[Any, Any], arrived: Any, remarks: list[str]) -> Iterator[_Pair]:
+    member, unread = f"{where}[...]", f"{where} has a key that {type(arrived).__name__} does not read"
     if _is_model(arrived):
         if len(arrived.model_fields_set) < len(sent) and "root" not in arrived.model_fields_set:
-            remarks.append(f"{where} has a key that {type(arrived).__name__} does not read")
+            remarks.append(unread)
         # A model reads its aliases and converts its fields as it sees fit.
-        yield from ((f"{where}[{key!r}]", sent[key], _UNKNOWN) for key in sent)
+        yield from ((member, value, _UNKNOWN) for value in sent.values())
     elif not isinstance(arrived, Mapping):
         if fields := _fields(arrived) or {}:
             tag = getattr(getattr(arrived, "__struct_config__", None), "tag_field", None)
-            known = {tag, *getattr(arrived, "__struct_encode_fields__", fields)}
-            remarks += [f"{where}[{key!r}] is dropped" for key in sent if key not in known]
-        yield from ((f"{where}[{key!r}]", sent[key], fields.get(key, _UNKNOWN)) for key in sent)
+            if sent.keys() - {tag, *getattr(arrived, "__struct_encode_fields__", fields)}:
+                remarks.append(unread)
+        for key, value in sent.items():
+            yield (f"{where}.{key}", value, fields[key]) if key in fields else (member, value, _UNKNOWN)
     elif len(sent) == len(arrived) and sent.keys() != arrived.keys():
         for (key, value), (new_key, new_value) in zip(sent.items(), arrived.items(), strict=True):
             if type(key) in _JSON and type(new_key) is str and key != new_key:
                 remarks.append(_retyped(f"a key of {where}", key, new_key))
             elif type(key) is not str or type(new_key) not in (int, float):
                 yield f"a key of {where}", key, new_key
-            yield f"{where}[{key!r}]", value, new_value
+            yield member, value, new_value
     else:
         for key, value in sent.items():
             if key in arrived:
-                yield f"{where}[{key!r}]", value, arrived[key]
+                yield member, value, arrived[key]
             elif isinstance(key, str):
-                remarks.append(f"{where}[{key!r}] is dropped")
+                remarks.append(f"{where} has a key that is dropped")
             else:
                 raise ValueError(f"{where} has two keys with the same text")
 
@@ -161,7 +165,8 @@ def _attributes(
             if not _is_equal(value, others.get(name)):
                 remarks.append(f"{where}.{name} is excluded, and so is dropped")
         elif name in others or not _is_model(sent):
-            yield f"{where}.{name}", value, others.get(name, _UNKNOWN)
+            is_extra = _is_model(sent) and name not in declared
+            yield f"{where}[...]" if is_extra else f"{where}.{name}", value, others.get(name, _UNKNOWN)
 
 
 def _fields(value: Any) -> dict[str, Any] | None:

@@ -35,12 +35,24 @@ def plain(value: Any) -> object:
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     # A pydantic model, in the form that it declares for its readers.
     if hasattr(type(value), "model_dump"):
-        dumped = value.model_dump(mode="json", by_alias=True)
-        # pydantic writes asterisks for a secret, and the reader would take them for its value.
-        if _SECRET_MASK in repr(dumped) and _has_secret(value.model_dump()):
-            raise ValueError(f"{type(value).__name__} has a secret field, which would arrive as asterisks")
-        return dumped
+        return _dump_model(value)
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+
+
+def _dump_model(model: Any) -> object:
+    name = type(model).__name__
+    try:
+        # pydantic's warnings quote the value, and can reach a job's log.
+        dumped = model.model_dump(mode="json", by_alias=True, warnings=False)
+    except ValueError as error:
+        if error.__cause__ is None:
+            raise
+        # So may the text of a serializer's error, which pydantic repeats.
+        raise ValueError(f"a serializer of {name} raised {type(error.__cause__).__name__}") from None
+    # pydantic writes asterisks for a secret, and the reader would take them for its value.
+    if _SECRET_MASK in repr(dumped) and _has_secret(model.model_dump(warnings=False)):
+        raise ValueError(f"{name} has a secret field, which would arrive as asterisks")
+    return dumped
 
 
 # Rejects NaN and infinity, which JSON lacks.
