@@ -192,6 +192,11 @@ class MaskingHandler(logging.StreamHandler):
     def emit(self, record):
         print(Masking().format(record), file=sys.stderr)
 
+def for_errors(handler):
+    handler.setFormatter(Masking("%%(levelname)s|%%(message)s"))
+    handler.setLevel(logging.ERROR)
+    return handler
+
 def masking(handler):
     handler.setFormatter(Masking("%%(levelname)s|%%(message)s"))
     handler.setLevel(logging.INFO)
@@ -210,16 +215,22 @@ def pay(job):
     log.info("card %%s", "4" * 16)
     for _ in range(4):
         log.info("repeated")
+
+@laneway.Client().message_queue(os.environ["QUEUE"] + "-refunds").job
+def refund(job):
+    log.debug("secret")
+    log.info("refunding")
+    log.error("card %%s", "4" * 16)
 """
 
 MASKED = ["INFO|card ****", "INFO|repeated", "INFO|repeated"]
 CONSOLE = "masking(logging.StreamHandler())"
 
 
-def captured(shop, setup, *flags):
+def captured(shop, setup, *flags, job=("pay",)):
     (shop.folder / "configured.py").write_text(CONFIGURED % setup)
     with shop.working("configured", "--capture-logs", *flags):
-        (handle := shop.send("pay")).result(WAIT)
+        (handle := shop.send(*job)).result(WAIT)
         return [text for _, text in lines_of(handle.status())]
 
 
@@ -241,6 +252,31 @@ def test_the_flag_copies_what_is_printed_as_it_is_printed(shop, setup, flags):
 def test_the_flag_copies_what_the_only_handler_writes_to_a_file(shop):
     setup = "root.addHandler(masking(logging.handlers.RotatingFileHandler('out', maxBytes=1 << 20)))"
     assert captured(shop, setup) == MASKED
+
+
+ERROR_FILE = "for_errors(logging.FileHandler('errors'))"
+MAIN_FILE = "masking(logging.FileHandler('out'))"
+
+
+@pytest.mark.parametrize(
+    ("setup", "first"),
+    [
+        (f"log.addHandler({ERROR_FILE})", "INFO shop: refunding"),
+        (f"log.addHandler({ERROR_FILE}); root.addHandler({MAIN_FILE})", "INFO|refunding"),
+        (f"log.addHandler({ERROR_FILE}); log.addHandler({MAIN_FILE})", "INFO|refunding"),
+        (f"root.addHandler({ERROR_FILE}); root.addHandler({MAIN_FILE})", "INFO|refunding"),
+        (f"log.addHandler({ERROR_FILE}); root.addHandler({CONSOLE})", "INFO|refunding"),
+    ],
+    ids=["alone", "beside the root's file", "beside its own file", "on the root", "beside the console"],
+)
+def test_a_file_for_errors_hides_no_line(shop, setup, first):
+    assert captured(shop, setup, job=("refund", "-refunds")) == [first, "ERROR|card ****"]
+    assert "JobLogHandler" not in shop.log.read_text()
+
+
+def test_the_flag_warns_if_it_cannot_choose_between_a_loggers_files(shop):
+    assert captured(shop, f"log.addHandler({MAIN_FILE}); log.addHandler(logging.FileHandler('debug'))") == []
+    assert "the loggers ['shop']" in shop.log.read_text()
 
 
 @pytest.mark.parametrize("handler", ["MaskingHandler()", "logging.handlers.QueueHandler(queue.Queue())"])

@@ -81,6 +81,10 @@ class JobLogHandler(logging.Handler):
                 self.handleError(record)
 
 
+# These print nothing.
+_SILENT = logging.NullHandler, JobLogHandler
+
+
 def _log_of(record: logging.LogRecord) -> Callable[[object], None] | None:
     log = running_log.get()
     # The library's tasks serve many jobs, in the context of the one that started them.
@@ -102,40 +106,67 @@ def capture_logs(default: logging.Handler | None) -> None:
         handler: logging.Handler, format: Callable[[logging.LogRecord], str], record: logging.LogRecord
     ) -> str:
         text, log = format(record), _log_of(record)
-        if log and record not in copied and handler in _printers(record.name, default):
-            copied.add(record)
-            log(brief.format(record) if handler is default else text)
+        if log and record not in copied:
+            # `getLogger` takes a lock, which could deadlock under that of a handler.
+            found = logging.root.manager.loggerDict.get(record.name)
+            handlers = _handlers_of(found if isinstance(found, logging.Logger) else logging.root)
+            if handler in _printers(handlers, record.levelno, default):
+                copied.add(record)
+                log(brief.format(record) if handler is default else text)
         return text
 
-    loggers = [logging.root, *logging.root.manager.loggerDict.values()]
-    for handler in {each for logger in loggers for each in getattr(logger, "handlers", ())}:
+    named = (each for each in logging.root.manager.loggerDict.values() if isinstance(each, logging.Logger))
+    loggers = [logging.root, *named]
+    for handler in {each for logger in loggers for each in logger.handlers}:
         if handler is default or _writes_as_formatted(handler):
-            handler.format = partial(format_and_copy, handler, handler.format)
-    if not _printers("root", default):
+            handler.format = partial(format_and_copy, handler, handler.format)  # type: ignore[method-assign]
+    if missed := [each.name for each in loggers if _is_missed(each, default)]:
         logging.getLogger("laneway").warning(
-            "--capture-logs cannot tell what the root logger's handlers print, and copies nothing from them; "
-            "add a laneway.JobLogHandler with your formatter, level and filters"
+            "--capture-logs cannot tell what the handlers of the loggers %s print, and copies nothing from "
+            "them; add a laneway.JobLogHandler with your formatter, level and filters",
+            missed,
         )
 
 
-def _printers(name: str, default: logging.Handler | None) -> Sequence[logging.Handler]:
-    """The handlers that print a logger's records. A file may hold more, so it counts only if alone."""
-    # `getLogger` takes a lock, which could deadlock under that of a handler.
-    found = logging.root.manager.loggerDict.get(name)
-    logger = found if isinstance(found, logging.Logger) else logging.root
+def _handlers_of(logger: logging.Logger) -> set[logging.Handler]:
+    """Those that get its records, or none if the records do not reach the root logger."""
     handlers = set(logger.handlers)
     while logger.parent and logger.propagate:
         logger = logger.parent
         handlers.update(logger.handlers)
-    if logger is not logging.root:
-        return []
-    ignored = (logging.NullHandler, JobLogHandler)
-    handlers = {each for each in handlers if each is not default and not isinstance(each, ignored)}
-    if not handlers:
-        return [default] if default else []
-    console = sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__
-    known = [each for each in handlers if _writes_as_formatted(each)]
-    return known if len(handlers) == 1 else [each for each in known if each.stream in console]
+    return handlers if logger is logging.root else set()
+
+
+def _is_missed(logger: logging.Logger, default: logging.Handler | None) -> bool:
+    """Whether its own handlers leave nothing to copy."""
+    handlers = _handlers_of(logger)
+    is_covered = any(isinstance(each, JobLogHandler) for each in handlers)
+    if is_covered or logger.name.partition(".")[0] == "laneway":
+        return False
+    has_own = logger is logging.root or not all(isinstance(each, _SILENT) for each in logger.handlers)
+    return has_own and bool(handlers) and not _printers(handlers, logging.CRITICAL, default)
+
+
+def _printers(
+    handlers: set[logging.Handler], level: int, default: logging.Handler | None
+) -> Sequence[logging.Handler]:
+    """The handlers whose text is copied: the console's, or else the only main file's, or else the worker's.
+
+    A file may hold more than the console, and one of two files more than the other.
+    """
+    own = [each for each in handlers if each is not default and not isinstance(each, _SILENT)]
+    fallback = [default] if default and default in handlers else []
+    if not own:
+        return fallback
+    streams = sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__
+    if console := [each for each in own if getattr(each, "stream", object()) in streams]:
+        return [each for each in console if _writes_as_formatted(each)]
+    # A handler for errors is not the main one if another takes more.
+    lowest = min(each.level for each in own)
+    main = [each for each in own if each.level <= max(lowest, logging.INFO)]
+    if level >= lowest and len(main) == 1 and _writes_as_formatted(main[0]):
+        return main
+    return fallback if lowest > logging.INFO and level >= logging.INFO else []
 
 
 def _writes_as_formatted(handler: logging.Handler) -> TypeGuard[logging.StreamHandler[Any]]:
