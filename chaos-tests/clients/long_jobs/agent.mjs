@@ -32,8 +32,9 @@ client.messageQueue('agents').job('answer', async (/** @type {unknown} */ _, /**
 if (process.env.RELAY_PORT) {
   createServer(async ({ url = '', headers }, response) => {
     response.writeHead(200, { 'content-type': 'text/event-stream', 'access-control-allow-origin': '*' });
-    for await (const event of client.job(url.split('/')[2]).follow({ after: headers['last-event-id'] }))
-      response.write(`id: ${event.id}\ndata: ${JSON.stringify(event)}\n\n`);
+    const events = client.job(url.split('/')[2]).follow({ after: headers['last-event-id'] });
+    for await (const { id, kind, value, state } of events)
+      if (kind !== 'log') response.write(`id: ${id}\ndata: ${JSON.stringify({ kind, value, state })}\n\n`);
     response.end();
   }).listen(Number(process.env.RELAY_PORT), '127.0.0.1');
 }

@@ -1,7 +1,6 @@
 # mypy: allow-untyped-decorators
 """The job of `scenario.py`. As a program, it is the relay to the browser."""
 
-import dataclasses
 import json
 import os
 import time
@@ -43,9 +42,9 @@ async def relay(request: web.Request) -> web.StreamResponse:
     await response.prepare(request)
     async with laneway.AsyncClient() as client:
         async for event in client.job(request.match_info["id"]).follow(request.headers.get("Last-Event-ID")):
-            await response.write(
-                f"id: {event.id}\ndata: {json.dumps(dataclasses.asdict(event))}\n\n".encode()
-            )
+            if event.kind != "log":
+                data = json.dumps({"kind": event.kind, "value": event.value, "state": event.state})
+                await response.write(f"id: {event.id}\ndata: {data}\n\n".encode())
     return response
 
 

@@ -63,7 +63,7 @@ def page(name):
 def add_relay(reader, name):
     blocks = BLOCK.findall(page("long-jobs.md"))
     [code] = (body for _, _, body in blocks if body.partition("\n")[0].endswith(name))
-    assert len(code.splitlines()) <= 15
+    assert len(code.splitlines()) <= 17
     reader.python(code)
 
 
@@ -74,25 +74,42 @@ def check_relay(reader, port):
 
         @queue.job
         def greet(job):
-            job.emit(job.signal or "first")
+            job.log("private log")
+            job.emit(job.signal or {"text": "first"})
             if not job.signal:
                 raise laneway.Sleep(3600)
+            return "private result"
 
-        def follow(*options):
+        @queue.job
+        def fail(job):
+            job.progress(50)
+            raise laneway.DeadLetter("private error")
+
+        def follow(handle, *options):
+            """Yields each event's id and data."""
             url = f"127.0.0.1:{port}/jobs/{handle.id}/events"
             curl = ["curl", "-sN", "--noproxy", "*", "-m", "600", "--retry", "9", "--retry-connrefused"]
             with subprocess.Popen([*curl, *options, url], stdout=subprocess.PIPE, text=True) as process:
-                events = (json.loads(line[5:]) for line in process.stdout if line.startswith("data:"))
-                yield from (each for each in events if each["kind"] == "output")
+                for line in process.stdout:
+                    assert "private" not in line
+                    if line.startswith("id:"):
+                        id = line[3:].strip()
+                    elif line.startswith("data:"):
+                        yield id, {name: each for name, each in json.loads(line[5:]).items() if each}
 
         handle, outputs = greet.send(), []
         threading.Thread(target=queue.job_worker().run).start()
-        for event in follow():
-            outputs.append(event)
-            if len(outputs) == 1:
-                handle.wake("é")
-        assert [each["value"] for each in outputs] == ["first", "é"]
-        assert list(follow("-H", f"Last-Event-ID: {outputs[0]['id']}")) == outputs[1:]
+        for id, event in follow(handle):
+            if event["kind"] == "output":
+                outputs.append((id, event))
+                if len(outputs) == 1:
+                    handle.wake("é")
+        assert [each["value"] for _, each in outputs] == [{"text": "first"}, "é"]
+        resumed = follow(handle, "-H", f"Last-Event-ID: {outputs[0][0]}")
+        assert [each["value"] for _, each in resumed if each["kind"] == "output"] == ["é"]
+        events = [event for _, event in follow(fail.send())]
+        assert {"kind": "progress", "value": 50} in events
+        assert events[-1] == {"kind": "end", "state": "failed"}
     # A browser gives up only at an error status.
     missing = ["curl", "-sf", "--noproxy", "*", f"127.0.0.1:{port}/jobs/{'0' * 32}/events"]
     assert subprocess.run(missing, check=False).returncode == 22
