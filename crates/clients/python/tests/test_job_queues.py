@@ -88,16 +88,18 @@ def test_create_fills_in_only_what_is_missing_and_possible(url, client, name, su
     assert summary(client.message_queue(name + suffix)) == expected
 
 
-def test_an_existing_queue_stays_as_it_is_and_its_worker_warns_once(client, name, caplog):
+@pytest.mark.parametrize("has_dead_letter_queue", [False, True])
+def test_an_existing_queue_stays_as_it_is_and_its_worker_warns_of_endless_retries(
+    client, name, caplog, has_dead_letter_queue
+):
     queue = client.message_queue(name)
-    queue.create(dead_letter_queue=f"{name}-dead")
+    queue.create(**{"dead_letter_queue": f"{name}-dead"} if has_dead_letter_queue else {})
     job = queue.job(name="job")(lambda job: None)
-    for settings in ({}, {"dead_letter_on_retention": True}):
-        queue.create(**settings)
-        with working(queue):
-            job.send().result(WAIT)
-        assert summary(queue) == (4 * DAY, bool(settings), 5)
-        assert caplog.text.count("deletes jobs that wait for 96 hours") == 1
+    queue.create()
+    with working(queue):
+        job.send().result(WAIT)
+    assert summary(queue) == (4 * DAY, False, 5 if has_dead_letter_queue else None)
+    assert ["keep retrying" in each for each in caplog.messages] == ([] if has_dead_letter_queue else [True])
 
 
 def test_an_older_broker_gets_the_defaults_that_it_knows(proxy, proxied, name):

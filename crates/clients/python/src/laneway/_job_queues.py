@@ -60,23 +60,6 @@ def _is_refusal(error: LanewayError) -> bool:
     return error.status in (400, 403, 409) or error.code == "queue_exists"
 
 
-def deletion_risk(info: Mapping[str, Any]) -> str | None:
-    """The end of a warning, if the queue deletes jobs that a setting would keep."""
-    if not info["redrive"]:
-        return (
-            "has no dead-letter queue, so failing jobs keep retrying unless they were sent with max_attempts "
-            "at feature level 9, and its retention deletes jobs"
-        )
-    if (
-        info.get("deadLetterOnRetention")
-        or info.get("deadLetterOnExpiry")
-        or info.get("onExhausted") == "park"
-    ):
-        return None
-    hours = info["retention"] / 3600
-    return f"deletes jobs that wait for {hours:.3g} hours; set dead_letter_on_retention to keep them"
-
-
 def limits_in_flight(info: Mapping[str, Any]) -> bool:
     limits = info.get("limits") or {}
     return bool(limits.get("maxInFlight") or (limits.get("perKey") or {}).get("maxInFlight"))

@@ -186,8 +186,12 @@ class JobSource(MessageSource):
             if job._is_scheduled:
                 await _job_schedules.put(self._client, job)
         await _job_schedules.review(self._client, self.queue, self._jobs, self.prunes_schedules)
-        if info and (risk := _job_queues.deletion_risk(info)):
-            _log.warning("the queue %r %s", self.queue, risk)
+        if info and not info["redrive"]:
+            _log.warning(
+                "the queue %r has no dead-letter queue, so failing jobs keep retrying unless they were sent "
+                "with max_attempts",
+                self.queue,
+            )
         self._is_prepared = True
 
     def report(self, message: Message, progress: bytes) -> None:
