@@ -323,7 +323,8 @@ class Simulation:
             if record.group or record.unique:
                 # The worker's clock of a lease starts when the response to its poll arrives.
                 self.loop.call_later(2.1 if delivery.end == "expired" else 0, self.check_told, delivery)
-            self.check(6, record.name != "wait" or delivery.end != "nack" or process.is_stopping, delivery)
+            waits = record.name == "wait" or record.group or record.unique
+            self.check(6, not waits or delivery.end != "nack" or process.is_stopping, delivery)
 
     def check_told(self, delivery):
         self.check(6, delivery.finished or delivery.job.cancelled, delivery)

@@ -167,11 +167,11 @@ def test_deploys_use_no_attempt_and_repeat_no_only_attempt():
     assert (len(runs(once)), once.error) == (1, "interrupted by shutdown")
 
 
-@pytest.mark.parametrize("name", ["retry", "wait"])
-def test_a_call_that_hangs_is_logged_and_retried(name, caplog):
-    Simulation([job := Record("hang", 45, name, unique=True)]).run()
+@pytest.mark.parametrize(("name", "unique"), [("retry", False), ("retry", True), ("wait", False)])
+def test_a_call_that_hangs_is_logged_and_retried(name, unique, caplog):
+    Simulation([job := Record("hang", 45, name, unique=unique)]).run()
     first, second = runs(job)
-    assert (job.state, second.started >= first.started + 45) == ("succeeded", name == "wait")
+    assert (job.state, second.started >= first.started + 45) == ("succeeded", name == "wait" or unique)
     assert "timed out after 2 s" in job.error and "runs on after its timeout" in caplog.text
 
 

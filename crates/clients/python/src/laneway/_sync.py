@@ -400,17 +400,16 @@ class Worker:
       queue's setting. The default is 30.
     * `retry_delay` is the backoff if the queue sets none. It doubles up to a minute, with jitter. The default
       is 1 second. A value that you give also replaces the default backoff of a queue for jobs.
-    * `timeout` cancels a handler that has not begun to commit, and fails its message. One that ignores this
-      may overlap later handlers. By default there is no limit.
-    * `on_timeout="wait"` keeps that message and its handler's place until the handler has ended.
+    * `timeout` cancels a handler that has not begun to commit, and fails its message. By default there is no
+      limit.
+    * `on_timeout="wait"` keeps that message and its handler's place until the handler has ended. That is the
+      default in a lane or FIFO group, and for a job with a unique key or under `maxInFlight`. Otherwise it is
+      `"retry"`, which fails the message at once, so a handler that runs on may overlap its retry.
     * `shutdown_timeout` is how long running handlers get after a stop. The default is 25 seconds.
 
     Prefetch adapts to about 25 ms of work, or up to a second in lanes and FIFO groups. Waiting messages go
     back when the handlers stall. Without prefetch, one receive fills the idle handlers of a FIFO queue with
     one message of each group.
-
-    One worker runs the messages of a standard queue's group one at a time, unless the queue has
-    `fair_groups`. So a limit per key above 1 takes that setting or several workers.
 
     In a lane queue, the worker itself holds the lane during a `RetryAfter` or its own
     backoff, even after the last attempt, so stopping the worker ends that delay.
@@ -674,8 +673,12 @@ class LaneQueue(BaseLaneQueue):
         """Like the client's `find_message`, in this queue and its dead letters."""
         return self._client._run(lambda client: client.lane_queue(self.name).find_message(id))
 
-    def replay(self, id: str | None = None, *, only_failed_group: bool = False) -> int:
-        """Appends one dead letter, or all, to its lane again. Returns how many."""
+    def replay(self, id: str | None = None, *, only_failed_group: bool = True) -> int:
+        """Appends one dead letter, or all, to its lane again. Returns how many.
+
+        Only the consumer group that failed a message receives it, or every group if `only_failed_group` is
+        false.
+        """
         return self._client._run(
             lambda client: client.lane_queue(self.name).replay(id, only_failed_group=only_failed_group)
         )

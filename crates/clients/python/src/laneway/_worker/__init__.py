@@ -80,8 +80,11 @@ class WorkerOptions(TypedDict, total=False):
     """Seconds after a first failure, for a queue that sets none. Default 1. It doubles up to a minute."""
     timeout: float | timedelta | None
     """Seconds after which a handler is cancelled and its message fails, unless it has begun to commit."""
-    on_timeout: OnTimeout
-    """With "wait", a message that has timed out fails only once its handler has ended. Default "retry"."""
+    on_timeout: OnTimeout | None
+    """With "wait", a message that has timed out fails only once its handler has ended; with "retry", at once.
+
+    By default it waits in a lane or FIFO group, and for a job with a unique key or under `maxInFlight`.
+    """
     shutdown_timeout: float | timedelta
     """Seconds that running handlers have to finish after a stop. Default 25."""
 
@@ -91,8 +94,8 @@ def check_concurrency(concurrency: int) -> None:
         raise ValueError("concurrency must be an integer of at least 1")
 
 
-def check_on_timeout(on_timeout: OnTimeout) -> None:
-    if on_timeout not in ("retry", "wait"):
+def check_on_timeout(on_timeout: OnTimeout | None) -> None:
+    if on_timeout not in (None, "retry", "wait"):
         raise ValueError('on_timeout must be "retry" or "wait"')
 
 
@@ -112,7 +115,7 @@ class AsyncWorker:
         lease_seconds: int | timedelta = 30,
         retry_delay: float | timedelta | None = None,
         timeout: float | timedelta | None = None,
-        on_timeout: OnTimeout = "retry",
+        on_timeout: OnTimeout | None = None,
         shutdown_timeout: float | timedelta = 25.0,
     ) -> None:
         lease_seconds = _durations.whole_seconds(lease_seconds)

@@ -158,8 +158,9 @@ class BatchDispatcher(Dispatcher):
             if not message.lease_lost:
                 batch.lost.set()
                 batch.lost = Flag()
-        error = self._cancel_late(future, messages[0], timeout, self._on_timeout == "wait")
-        if self._on_timeout == "wait":
+        waits = any(self._waits_after_timeout(*each) for each in part)
+        error = self._cancel_late(future, messages[0], timeout, waits)
+        if waits:
             await asyncio.wait([future])
         return error
 

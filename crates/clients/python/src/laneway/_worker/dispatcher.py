@@ -45,7 +45,7 @@ class Dispatcher:
         prefetch: Prefetch,
         retry_delay: float | None,
         timeout: float | None,
-        on_timeout: OnTimeout,
+        on_timeout: OnTimeout | None,
         settle: Callable[[Settlement], None],
         has_room: asyncio.Event,
     ) -> None:
@@ -162,21 +162,25 @@ class Dispatcher:
         return {batch: batch.messages[0] for batch in self.running if attempt_of(batch.messages[0]).started}
 
     def abandon_jobs(self, with_exclusive: bool) -> None:
-        """Settles the interrupted jobs whose handlers end only with the process.
-
-        A job is exclusive if its unique key, its FIFO group or a limit forbids a second copy.
-        """
+        """Settles the interrupted jobs whose handlers end only with the process."""
         for batch, message in self.running_jobs.items():
             attempt = attempt_of(message)
             if attempt.number == 1 and (attempt.last_attempt == 1 or attempt.is_last):
                 # The limit may be the queue's.
                 attempt.attempts_max = 1
-            is_exclusive = (
-                attempt.record.get("unique") or batch.lane is not None or self._source.limits_in_flight
-            )
+            is_exclusive = self._is_exclusive(batch, message)
             # The delay covers the moment until the exit.
             if not is_exclusive or (with_exclusive and not self._try_release(batch, _GIVE_BACK_SECONDS)):
                 self._end_run(batch, None)
+
+    def _is_exclusive(self, batch: Batch, message: Message) -> bool:
+        """Whether its unique key, its lane or FIFO group, or a limit forbids a second copy."""
+        has_key = bool(attempt_of(message).record.get("unique"))
+        return has_key or batch.lane is not None or self._source.limits_in_flight
+
+    def _waits_after_timeout(self, batch: Batch, message: Message) -> bool:
+        chosen = attempt_of(message).on_timeout or self._on_timeout
+        return chosen == "wait" if chosen else self._is_exclusive(batch, message)
 
     def release_expired_jobs(self, lease_seconds: int) -> None:
         """A second expiry would make a suspect of a job that runs on. It waits as long without one."""
@@ -254,7 +258,7 @@ class Dispatcher:
         if (left := attempt.timeout_from + timeout - monotonic()) > 0:
             _call_unless_done(future, min(left, timeout), partial(self._time_out, batch, future, timeout))
             return
-        waits = (attempt.on_timeout or self._on_timeout) == "wait"
+        waits = self._waits_after_timeout(batch, message)
         error = self._cancel_late(future, message, timeout, waits)
         if not batch.lost.is_set():
             # The handler sees a lost lease, while the worker keeps the batch in order to fail it.
