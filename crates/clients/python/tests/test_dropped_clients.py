@@ -29,6 +29,8 @@ def drop_clients():
         queue = laneway.Client(url).lane_queue(name)
         # The second send uses a connection of the caller's thread.
         queue.send(number), queue.send(number)
+        # A job that is declared after the imports does not keep its client.
+        laneway.Client(url).message_queue(f"{name}-{number}").job(name="job")(lambda job: None).send()
     del queue
     deadline = time.monotonic() + 30
     while held() != before:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from . import _exit, _handlers, _reload
 from ._async import AsyncClient
-from ._discovery import UsageError, find_jobs, imported_jobs
+from ._discovery import UsageError, find_jobs
 from ._errors import LanewayError
 from ._handlers import DeclaredHandler
 from ._health import Health
@@ -23,6 +23,7 @@ from ._job_worker import JobRunner
 from ._logs import set_up_logging
 from ._memory import enable_trimming, trim_when_idle
 from ._processes import ProcessOptions, ProcessRunner
+from ._registry import registered_jobs
 from ._signals import stop_on_signals
 from ._transport import Settings
 from ._worker import (
@@ -95,7 +96,10 @@ def add_flags(work: argparse.ArgumentParser) -> None:
         work.add_argument(flag, type=kind, default=default, metavar="SECONDS", help=text)
     text = "jobs that may wait for a handler; 0 turns prefetch off (default: adaptive)"
     work.add_argument("--prefetch", type=_number(int, 0, 10_000), metavar="N", help=text)
-    text = "with wait, a job that has timed out is retried only once its handler has ended (default retry)"
+    text = (
+        "retry a job that has timed out at once, or wait until its handler has ended "
+        "(default: wait for a unique key, a FIFO group, a lane or maxInFlight)"
+    )
     work.add_argument("--on-timeout", choices=["retry", "wait"], help=text)
     for flag, unit, text in [
         ("--max-jobs-per-process", "N", "replace a child process after this many jobs"),
@@ -168,7 +172,7 @@ def _options(args: argparse.Namespace) -> WorkerOptions:
         "lease_seconds": args.lease,
         "shutdown_timeout": args.shutdown_timeout,
         "timeout": args.timeout,
-        "on_timeout": args.on_timeout or "retry",
+        "on_timeout": args.on_timeout,
     }
 
 
@@ -308,7 +312,8 @@ def run(args: argparse.Namespace, exits: bool = True) -> int:
             with _exit.on_sigterm_as_init():
                 queues, handlers = _choose(args)
             set_up_logging(args.capture_logs)
-            if not args.queue and (others := sorted({job.queue for job in imported_jobs()} - queues.keys())):
+            others = sorted({job.queue for job in registered_jobs()} - queues.keys())
+            if others and not args.queue:
                 _log.info("the modules also import jobs of %s; pass --all to serve them", ", ".join(others))
             return asyncio.run(_work(queues, handlers, args, exits, health))
     except UsageError as error:

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from . import _handlers
 from ._async import AsyncMessageQueue
-from ._job_functions import Declared, with_handlers
+from ._job_functions import Declared
+from ._registry import registered_jobs
 from ._sync import MessageQueue
 
 DJANGO_MODULES = "laneway.django._modules"
@@ -15,10 +16,6 @@ DJANGO_MODULES = "laneway.django._modules"
 
 class UsageError(Exception):
     """The command line or the modules cannot work. A `__cause__` is the error of a module's own code."""
-
-
-def imported_jobs() -> list[Declared[...]]:
-    return list(with_handlers.values())
 
 
 def find_jobs(modules: Sequence[str], serves_all: bool) -> dict[str, dict[str, Declared[...]]]:
@@ -31,7 +28,7 @@ def find_jobs(modules: Sequence[str], serves_all: bool) -> dict[str, dict[str, D
     for name, values in [(name, _import(name)) for name in modules]:
         jobs = [job for value in values for job in _jobs_of(value)]
         if serves_all or not jobs:
-            jobs = imported_jobs()
+            jobs = registered_jobs()
         if not jobs and not _handlers.declared:
             what = (
                 "no application's jobs.py has a job"

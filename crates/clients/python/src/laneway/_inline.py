@@ -22,9 +22,10 @@ from urllib.parse import parse_qsl, unquote
 from . import _django, _follow, _handlers
 from ._errors import InvalidRequestError, LanewayError, NotFoundError
 from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
-from ._job_functions import Declared, with_handlers
+from ._job_functions import Declared
 from ._job_queues import JOB_ATTEMPTS
 from ._message import Message
+from ._registry import registered_jobs
 from ._sync_jobs import run_coroutine
 from ._transport import Settings, StandIn, Transport
 from ._worker.batcher import Batched
@@ -385,9 +386,7 @@ class InMemoryBroker:
                 job = self._ready.popleft()
                 sent = job.sent
                 functions: list[_Runnable] = [
-                    each
-                    for each in with_handlers.values()
-                    if (each.queue, each.name) == (sent.queue, sent.name)
+                    each for each in registered_jobs() if (each.queue, each.name) == (sent.queue, sent.name)
                 ]
                 if sent.name is None and (handlers := _BatchHandlers(sent.queue)).functions:
                     functions = [handlers]

@@ -6,16 +6,14 @@ import asyncio
 import copy
 import functools
 import inspect
-import itertools
 import json
 import logging
-import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast, overload
 
-from . import _durations, _middleware, _retries, _workflows
+from . import _durations, _middleware, _registry, _retries, _workflows
 from ._arguments import Signature, encode_progress
 from ._bulk import Bulk, Calls
 from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep, needs_level_9
@@ -50,10 +48,6 @@ Report = Callable[[Message, "bytes | wire.DeliveryLogLine"], None]
 
 Errors = type[BaseException] | tuple[type[BaseException], ...]
 
-# Every job of this process that has a handler, oldest first.
-with_handlers: weakref.WeakValueDictionary[int, Declared[...]] = weakref.WeakValueDictionary()
-_numbers = itertools.count()
-
 # The job that runs the tasks of `django.tasks` whose modules are not imported yet.
 OTHER_TASKS = "<django.tasks>"
 
@@ -75,7 +69,7 @@ class JobOptions(RetryOptions, total=False):
     timeout: float | timedelta
     """Seconds for one attempt, instead of the worker's `timeout`."""
     on_timeout: OnTimeout
-    """With "wait", an attempt that has timed out fails only once its function has ended."""
+    """Whether an attempt that has timed out waits for its function, instead of the worker's `on_timeout`."""
     cron: str
     """Runs it at these times, with its default arguments. A worker sets the schedule when it starts."""
     every: int | timedelta
@@ -360,7 +354,7 @@ class Declared(Generic[P]):
             raise ValueError("time_zone needs cron")
         if options.get("unique_key") is not None and not self._is_scheduled:
             raise ValueError("unique_key needs cron or every; for a send, pass it to options")
-        check_on_timeout(options.get("on_timeout", "retry"))
+        check_on_timeout(options.get("on_timeout"))
         if self._is_scheduled and (required := self._signature.required):
             raise TypeError(f"the job {self.name!r} has a schedule, so {required[0]!r} needs a default")
 
@@ -372,7 +366,7 @@ class Declared(Generic[P]):
         if not self._has_handler:
             self._client._foreign_jobs.add((self.queue, self.name))
         elif self._siblings.setdefault(self.name, self) is self:
-            with_handlers[next(_numbers)] = self
+            _registry.register(self)
         else:
             raise ValueError(f"the queue {self.queue!r} already has a job named {self.name!r}")
         return self

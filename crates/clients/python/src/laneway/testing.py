@@ -25,6 +25,7 @@ from ._dev import DevBroker
 from ._inline import InMemoryBroker, Redirect
 from ._inline_jobs import SentMessage
 from ._message import Message
+from ._registry import keeping_jobs
 from ._sync import Client, Transaction
 from ._transaction import AsyncTransaction, Operations
 from ._transport import StandIn, Transport
@@ -61,7 +62,7 @@ def inline(*, raise_errors: bool = True) -> Iterator[list[SentMessage]]:
     * Other calls, such as those for KV, fail at once unless the test also has `laneway_broker`.
     """
     broker = InMemoryBroker(Transport.stand_in, runs_jobs=True, raises=raise_errors)
-    with _standing_in(broker):
+    with _standing_in(broker), keeping_jobs():
         yield broker.sent
 
 
