@@ -34,6 +34,7 @@ def query(job, idle=3600):
 
 @laneway.AsyncClient().message_queue(os.environ["QUEUE"] + "-async").job(name="query", max_attempts=1)
 async def query_async(job):
+    _django.IDLE_SECONDS = 3600
     return await sync_to_async(backends)()
 """
 
@@ -62,8 +63,7 @@ def test_jobs_go_on_after_the_database_restarts(tmp_path, url, client, name):
                 # An idle worker keeps only the connection without a maximum age.
                 wait_until(lambda: connection.execute(sql, [pids]).fetchall() == [(pids[1],)])  # noqa: B023
     kept = [[a == b for a, b in zip(*pair, strict=True)] for pair in zip(first, second, strict=True)]
-    # Blocking handlers follow a CONN_MAX_AGE above 0. Async ones share connections, which stay.
-    assert kept == [[True, True, False]] * 2 + [[True, True, True]] * 2
+    assert kept == [[True, True, False]] * 4
     assert not {pid for pids in second for pid in pids} & {pid for pids in restarted for pid in pids}
 
 
@@ -133,7 +133,7 @@ async def overlap(other):
 
 async def main():
     for is_isolated in (True, False):
-        settings.LANEWAY = {"ISOLATE_ASYNC_JOBS": is_isolated}
+        settings.LANEWAY = {} if is_isolated else {"ISOLATE_ASYNC_JOBS": False}
         await overlap(lambda _: sync_to_async(work)("default") if is_isolated else search_path())
         for alias in ["default", "pool"] * 2:
             await async_job(lambda _: sync_to_async(work)(alias))

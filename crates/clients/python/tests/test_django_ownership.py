@@ -133,6 +133,7 @@ def test_no_job_inherits_a_schema_behind_pgbouncer(server, run, options):
     ("start", "is_isolated"),
     [
         ("asyncio.run(main())", False),
+        ("asyncio.run(main())", True),
         ("async_to_sync(main)()", False),
         ("async_to_sync(in_request)()", True),
         ("asyncio.run(in_request())", True),
@@ -225,10 +226,6 @@ QUICK = "laneway._worker._POLL_SECONDS = 0\n"
 TRANSACTION_POOLING = "pool_mode=transaction connect_query='SET ROLE pg_monitor; SET search_path = shop'"
 
 TENANTS = """
-import logging
-warnings = []
-logging.getLogger("laneway").addFilter(lambda record: warnings.append(record.getMessage()))
-
 def session():
     return sql("SELECT concat(current_user, current_setting('search_path'), current_setting('a.b', true))")
 """
@@ -257,22 +254,158 @@ assert asyncio.run(async_jobs(local, session))[1] == "pg_monitorshop"
         run(QUICK + TENANTS + program, PORT=port, OPTIONS=options and {"pool": True})
 
 
-def test_a_setting_whose_earlier_value_is_unknown_stays_with_one_warning(server, run):
-    program = """
-def outside():
-    sql("SET a.b = 6")
+@each_pool
+@pytest.mark.parametrize("earlier", ["", "common"])
+def test_a_setting_changed_inside_a_transaction_is_undone(server, run, options, earlier):
+    program = f"""
+from laneway import _django_pooler
+
+def pid():
+    return sql("SELECT pg_backend_pid()")
 
 @transaction.atomic
-def inside():
-    sql("SET LOCAL a.b = 'local'")
+def after_a_query():
+    session()
     sql("SET a.b = 7")
 
-assert jobs(outside, session)[1] == "pg_monitorshop" and not warnings
-assert jobs(inside, session, inside)[1] == "pg_monitorshop7"
-assert len(warnings) == 1 and "SET LOCAL" in warnings[0], warnings
+@transaction.atomic
+def after_a_local():
+    sql("SET LOCAL a.b = 'local'")
+    sql("SET a.b = 7")
+    sql("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+
+@transaction.atomic
+def after_a_hidden_local():
+    sql("DO $$ BEGIN SET LOCAL a.b = 'local'; SET LOCAL search_path = local; END $$")
+    sql("SELECT set_config('a.b', 'local', false)")
+    sql("SET SCHEMA 'tenant'; SET ROLE postgres")
+
+def after_a_neighbour():
+    session()
+    jobs(session)
+    after_a_hidden_local()
+
+for change in (after_a_query, after_a_local, after_a_hidden_local, after_a_neighbour):
+    _django_pooler._changed_inside.clear()
+    first, _, found, second, _, found_again, third = jobs(pid, change, session, pid, change, session, pid)
+    assert [found, found_again, session()] == ["pg_monitorshop{earlier}"] * 3, change
+    # The session is replaced at most the first time, and only if the earlier value is in doubt.
+    assert second == third, change
+    assert first == second or {earlier!r} or change is not after_a_query
 """
-    with server.pgbouncer(postgres=TRANSACTION_POOLING) as port:
+    setup = TRANSACTION_POOLING.replace("shop'", f"shop; SET a.b = {earlier}'" if earlier else "shop'")
+    with server.pgbouncer(postgres=setup) as port:
+        run(QUICK + TENANTS + program, PORT=port, OPTIONS=options and {"pool": True})
+
+
+def test_a_transaction_that_a_job_leaves_open_does_not_commit_behind_pgbouncer(server, run, name):
+    program = f"""
+def unfinished():
+    sql("SET a.b = 7")
+    sql("BEGIN; CREATE TABLE public.t{name} ()")
+
+assert jobs(unfinished, lambda: sql("SELECT to_regclass('t{name}')::text"), session)[1:] == [
+    None, "postgres" + DEFAULT
+]
+"""
+    with server.pgbouncer(postgres="pool_mode=transaction") as port:
         run(QUICK + TENANTS + program, PORT=port)
+
+
+def test_a_pooled_connection_that_a_job_closes_is_reset(run):
+    program = """
+def closes():
+    change_schema()
+    connection.close()
+
+assert jobs(closes, change_schema)[1] == DEFAULT
+"""
+    run(QUICK + program, OPTIONS={"pool": {"min_size": 1}})
+
+
+ASYNC_JOBS = """
+import time
+from laneway._tasks import start_as_task
+
+def start(handler):
+    return start_as_task(lambda _: handler())(laneway.Message(1))
+
+query = sync_to_async(sql)
+"""
+
+
+@pytest.mark.parametrize("age", [0, None])
+def test_async_jobs_have_their_own_sessions_within_the_concurrency(run, age):
+    program = """
+laneway._django.IDLE_SECONDS = 3600
+own = threading.local()
+
+async def main():
+    async with laneway.AsyncClient(sys.argv[1]) as client:
+        queue, all_set = client.message_queue(uuid.uuid4().hex), threading.Barrier(3)
+
+        @queue.job(max_attempts=1)
+        async def visit(job, tenant):
+            assert not await query("SELECT current_setting('app.tenant', true)")
+            assert await sync_to_async(lambda: vars(own).setdefault("tenant", tenant))() == tenant
+            await query(f"SET app.tenant = {tenant}")
+            await asyncio.to_thread(all_set.wait)
+            assert await query("SHOW app.tenant") == str(tenant)
+            return await query("SELECT pg_backend_pid()")
+
+        running = asyncio.create_task(queue.job_worker(concurrency=3).run())
+        handles = [await visit.send(tenant) for tenant in range(30)]
+        assert len({await handle.result() for handle in handles}) == 3
+        while sum(each.name == "laneway-django" for each in threading.enumerate()) > 3:
+            await asyncio.sleep(0.02)
+
+asyncio.run(main())
+"""
+    run(QUICK + ASYNC_JOBS + program, CONN_MAX_AGE=age)
+
+
+def test_an_async_job_holds_a_thread_and_a_session_only_while_it_needs_them(run):
+    program = """
+laneway._django.IDLE_SECONDS = 0
+
+async def without_query():
+    assert threading.active_count() == 1
+
+async def unfinished():
+    await sync_to_async(transaction.atomic().__enter__)()
+    pids.append(await query("SELECT pg_backend_pid()"))
+
+async def cancelled():
+    pids.append(await query("SELECT pg_backend_pid()"))
+    await sync_to_async(lambda: has_started.set() or may_end.wait())()
+
+async def main():
+    await start(without_query)
+    await start(unfinished)
+    job = start(cancelled)
+    await asyncio.to_thread(has_started.wait)
+    job.cancel()
+    assert not (await asyncio.wait([job], timeout=0.1))[0]
+    may_end.set()
+    await asyncio.wait([job])
+
+pids, has_started, may_end = [], threading.Event(), threading.Event()
+asyncio.run(main())
+assert len(set(pids)) == 2
+still_open = f"SELECT count(*) FROM pg_stat_activity WHERE pid = ANY(ARRAY{pids})"
+while threading.active_count() > 1 or sql(still_open):
+    time.sleep(0.02)
+"""
+    run(ASYNC_JOBS + program)
+
+
+def test_async_jobs_share_a_database_in_memory(run):
+    program = """
+asyncio.run(async_jobs(lambda: sql("CREATE TABLE t AS SELECT 7")))
+assert asyncio.run(async_jobs(lambda: sql("SELECT * FROM t"))) == [7]
+sys.exit()
+"""
+    run(QUICK + program, ENGINE="django.db.backends.sqlite3", NAME=":memory:")
 
 
 FORKS = """

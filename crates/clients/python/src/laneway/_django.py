@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _django_postgres
 from ._django_pooler import SettingsGuard
+from ._django_threads import Calls, HandlerThread
 
 if TYPE_CHECKING:
     from ._sync_jobs import JobFunction
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("laneway")
 
 T = TypeVar("T")
+_Drivers = dict[str, _django_postgres.ReusingDriver | None]
 
 # How long a handler's thread or process keeps its connections without work, if `CONN_MAX_AGE` is 0.
 IDLE_SECONDS = 5.0
@@ -34,10 +36,16 @@ class _OwnThread(threading.local):
         # For each recent async handler whose queries go to this thread, whether it has ended.
         self.handlers: list[threading.Event] = []
         # By alias. `None` for a connection that is never reset.
-        self.drivers: dict[str, _django_postgres.ReusingDriver | None] = {}
+        self.drivers: _Drivers = {}
+        # The key of these drivers in `_spare_drivers`.
+        self.offer: threading.Event | None = None
 
 
 _thread = _OwnThread()
+
+# The drivers of async handlers that have ended, whose sessions wait for the next handler. The thread that
+# pops an entry owns it, and sets its event.
+_spare_drivers: dict[threading.Event, _Drivers] = {}
 
 
 @contextmanager
@@ -56,6 +64,10 @@ def fresh_connections() -> Iterator[None]:
 
 def close_idle_connections() -> None:
     _for_each_connection(_close_if_obsolete)
+    _close_kept_sessions()
+
+
+def _close_kept_sessions() -> None:
     for driver in filter(None, _thread.drivers.values()):
         driver.close_if_idle()
 
@@ -71,8 +83,10 @@ async def _async_connections() -> AsyncIterator[None]:
     from asgiref.sync import AsyncToSync, sync_to_async
 
     settings = getattr(sys.modules["django.conf"].settings, "LANEWAY", None)
-    is_isolated = isinstance(settings, Mapping) and settings.get("ISOLATE_ASYNC_JOBS")
-    if (_test_executor() or not is_isolated) and await sync_to_async(_needs_callers_connections)():
+    is_isolated = not isinstance(settings, Mapping) or settings.get("ISOLATE_ASYNC_JOBS", True)
+    # Asking takes a turn in the application's thread, so an ordinary handler does not.
+    must_ask = not is_isolated or _test_executor() or _is_in_test() or _in_memory_aliases()
+    if must_ask and await sync_to_async(_needs_callers_connections)():
         await sync_to_async(_for_each_connection)(_close_if_broken)
         yield
         return
@@ -87,28 +101,75 @@ async def _async_connections() -> AsyncIterator[None]:
         yield
 
 
+def _is_in_test() -> bool:
+    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+
+
+def _in_memory_aliases() -> list[str]:
+    """Those of SQLite databases that exist only in their connection."""
+    names = {
+        alias: str(each.get("NAME")) for alias, each in sys.modules["django.db"].connections.settings.items()
+    }
+    return [alias for alias, name in names.items() if name == ":memory:" or "mode=memory" in name]
+
+
 def _needs_callers_connections() -> bool:
     """Another thread would miss this one's data, or keep a test's database from being dropped."""
-    test_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return hasattr(test_state, "saved_data") or any(
-        each.in_atomic_block or (each.vendor == "sqlite" and each.connection and each.is_in_memory_db())
-        for each in _connections()
+    in_memory = _in_memory_aliases()
+    return (
+        _is_in_test()
+        or "default" in in_memory
+        or any(
+            each.in_atomic_block or (each.alias in in_memory and each.connection) for each in _connections()
+        )
     )
 
 
 @asynccontextmanager
 async def _isolated_connections() -> AsyncIterator[None]:
-    """Gives the handler a thread of its own, as Django does for an ASGI request."""
-    from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
+    """Gives a handler that queries a new thread, as Django does for an ASGI request."""
+    from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
-    async with ThreadSensitiveContext() as context:
-        # Inside a request's context, a new one has no effect by itself.
-        context.token = context.token or SyncToAsync.thread_sensitive_context.set(context)
-        try:
-            await sync_to_async(_install_drivers)(reuses=False)
-            yield
-        finally:
-            await sync_to_async(_for_each_connection)(_django_postgres.close)
+    pid, context, thread = os.getpid(), ThreadSensitiveContext(), HandlerThread(_serve_handler)
+    # Only asgiref's newest releases take an executor as an argument.
+    SyncToAsync.thread_sensitive_context.set(context)
+    SyncToAsync.context_to_thread_executor[context] = thread
+    try:
+        yield
+    finally:
+        # A task that outlives the handler gets another thread from asgiref.
+        del SyncToAsync.context_to_thread_executor[context]
+        if thread.is_started and os.getpid() == pid:
+            ended = thread.submit(_end_handler)
+            thread.shutdown()
+            # The handler keeps its place until its last query ends, so the concurrency limits the threads.
+            await asyncio.shield(asyncio.wrap_future(ended))
+
+
+def _serve_handler(calls: Calls) -> None:
+    spare: _Drivers = {}
+    with suppress(KeyError):
+        is_taken, spare = _spare_drivers.popitem()
+        is_taken.set()
+    _install_drivers(spare)
+    for call in calls:
+        call()
+        # The thread may wait for long, and must not keep the call's values in memory.
+        del call
+    if _thread.offer and not _thread.offer.wait(IDLE_SECONDS) and _spare_drivers.pop(_thread.offer, None):
+        _close_kept_sessions()
+
+
+def _end_handler() -> None:
+    _for_each_connection(_close_if_too_old, _django_postgres.close)
+    # What is still open is in a transaction that the handler has left unfinished.
+    for connection in _connections():
+        if connection.connection is not None:
+            with suppress(Exception):
+                connection.close()
+    if any(_thread.drivers.values()):
+        _thread.offer = threading.Event()
+        _spare_drivers[_thread.offer] = _thread.drivers
 
 
 @cache
@@ -200,19 +261,21 @@ def _is_loaded() -> bool:
     return is_imported and sys.modules["django.conf"].settings.configured
 
 
-def _install_drivers(reuses: bool = True) -> None:
+def _install_drivers(spare: _Drivers | None = None) -> None:
+    """An isolated handler's thread passes `spare`. Its sessions are reset whatever their `CONN_MAX_AGE`."""
     connections = sys.modules["django.db"].connections if _is_loaded() else {}
     for alias in set(connections) - _thread.drivers.keys():
         _thread.drivers[alias] = None
         # An alias that no job uses may lack its engine.
         with suppress(Exception):
             each = connections[alias]
-            if each.vendor != "postgresql" or each.settings_dict["CONN_MAX_AGE"] != 0:
+            if each.vendor != "postgresql" or (spare is None and each.settings_dict["CONN_MAX_AGE"] != 0):
                 continue
             SettingsGuard(each)
             # An engine with its own `_close` may have a pool to return the session to.
-            if reuses and each._close.__module__.startswith("django."):
-                each.Database = _thread.drivers[alias] = _django_postgres.ReusingDriver(each.Database, alias)
+            if each._close.__module__.startswith("django."):
+                driver = (spare or {}).get(alias) or _django_postgres.ReusingDriver(each.Database, alias)
+                each.Database = _thread.drivers[alias] = driver
 
 
 def _connections() -> Any:
@@ -234,6 +297,11 @@ def _for_each_connection(*checks: Callable[[Any], None]) -> None:
 
 def _close_if_obsolete(connection: Any) -> None:
     connection.close_if_unusable_or_obsolete()
+
+
+def _close_if_too_old(connection: Any) -> None:
+    if connection.settings_dict["CONN_MAX_AGE"] and not _django_postgres.is_pooled(connection):
+        _close_if_obsolete(connection)
 
 
 def _close_unless_persistent(connection: Any) -> None:

@@ -64,16 +64,18 @@ def is_pooled(connection: Any) -> bool:
 def close(connection: Any) -> None:
     """Closes Django's connection, so that its session is reused only without the job's state."""
     session, driver = connection.connection, getattr(connection, "Database", None)
-    if is_pooled(connection):
-        if not _prepare_for_pool(connection):
-            # The pool replaces an expired connection without a warning.
-            session._expire_at = 0
-    elif isinstance(driver, ReusingDriver) and driver.session is session and _reset(connection):
+    if isinstance(driver, ReusingDriver) and driver.session is session and _reset(connection):
         connection.connection, _kept[os.getpid(), driver] = None, session
         # The engine's own method, because the one that jobs call also closes the kept sessions.
         type(connection).close(connection)
         return
     connection.close()
+
+
+def reset_if_pooled(connection: Any) -> None:
+    if is_pooled(connection) and not _prepare_for_pool(connection):
+        # The pool replaces an expired connection without a warning.
+        connection.connection._expire_at = 0
 
 
 def _prepare_for_pool(connection: Any) -> bool:

@@ -19,7 +19,7 @@ _DEFAULTS = {
     "DELIVERY_TIMEOUT": 60,
     "QUEUE": "jobs",
     "DATABASE": "default",
-    "ISOLATE_ASYNC_JOBS": False,
+    "ISOLATE_ASYNC_JOBS": True,
 }
 
 _client: Client | None = None
