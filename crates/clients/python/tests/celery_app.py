@@ -83,6 +83,21 @@ def note_and_wait(name, line, gate):
         time.sleep(0.02)
 
 
+@shared_task(ignore_result=True)
+def note_early_ack(name, line):
+    write(name, line)
+
+
+@shared_task(ignore_result=True)
+def block_process(start, gate):
+    """Under gevent, nothing else runs between the two files."""
+    while not Path(start).exists():
+        time.sleep(0.02)
+    write("blocked", "")
+    while not Path(gate).exists():
+        os.sched_yield()
+
+
 @shared_task(acks_late=True)
 def refuse():
     raise Reject("not this one", requeue=False)

@@ -19,9 +19,9 @@ from kombu.utils.encoding import bytes_to_str, ensure_bytes
 from kombu.utils.url import maybe_sanitize_url
 
 from .._errors import LanewayError, UnavailableError
-from . import _timeouts, _urls
+from . import _origins, _timeouts, _urls
 from ._backend_options import check_tls, connection_options, retry_seconds
-from ._channel import is_sending_once, sending_once
+from ._channel import sending_once
 from ._chords import Chord, Parts
 from ._options import warn_once
 from ._read_ahead import ReadAhead, State
@@ -186,7 +186,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         return Chord(self.session, str(group_id), getattr(self, "chord_expires", self.expires))
 
     def apply_chord(self, header_result_args: Sequence[Any], body: object, **_: object) -> None:
-        self._chord(header_result_args[0]).reopen(may_be_repeat=is_sending_once())
+        group_id = str(header_result_args[0])
+        self._chord(group_id).begin(_origins.derive(group_id))
         # A generator must not be run ahead of its tasks. Celery wraps it in a private subclass of `list`.
         if type(header_result_args[1]) in (list, tuple):
             header = self.app.GroupResult(*header_result_args)

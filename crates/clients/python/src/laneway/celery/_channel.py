@@ -22,12 +22,12 @@ from kombu import serialization
 from kombu.exceptions import ChannelError, KombuError
 from kombu.transport import base, virtual
 
-from .._errors import LanewayError, OutcomeUnknownError, UnavailableError
+from .._errors import LanewayError, NotFoundError, OutcomeUnknownError, UnavailableError
 from .._message import Message
 from .._transport import new_id
 from .._worker.source import Verb
-from . import _envelope, _urls
-from ._consumer import Consumer, Window, explain
+from . import _envelope, _origins, _urls
+from ._consumer import AckOutcome, Consumer, Window, explain
 from ._exchanges import RETENTION_MAX, Exchanges, Queue, is_full
 from ._options import Options, warn_of_options, warn_of_queue_arguments, with_numbers
 from ._revocations import SENT_AT, STORED, Revocations, revoked_by
@@ -52,13 +52,10 @@ def sending_once(name: str) -> Iterator[None]:
     """If the block runs again under this name within a day, the tasks that it has sent are not sent again."""
     token = _once.set(f"{name}/{number}" for number in itertools.count())
     try:
-        yield
+        with _origins.named(name):
+            yield
     finally:
         _once.reset(token)
-
-
-def is_sending_once() -> bool:
-    return _once.get(None) is not None
 
 
 class Delivery(kombu.Message):  # type: ignore[misc]
@@ -167,6 +164,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         properties.pop("delivery_info", None)
         if message["headers"].get("eta"):
             properties[SENT_AT] = time()
+        # kombu passes the same properties to each attempt at a send.
+        is_new_task = message["headers"].get("task") and _origins.ORIGIN not in properties
+        if is_new_task and (origin := _origins.derive(str(message["headers"].get("id")))):
+            properties[_origins.ORIGIN] = origin
         command = _command(message) if _is_control(exchange) else {}
         if revoked := revoked_by(command):
             self._session.run(self._session.part(Revocations).store(revoked))
@@ -191,7 +192,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         elif not is_task and message["properties"].get("delivery_mode") == _TRANSIENT:
             session.soon(exchanges.publish_soon, exchange, routing_key, item)
         else:
-            session.run(exchanges.publish(exchange, routing_key, item, once))
+            is_routed = session.run(exchanges.publish(exchange, routing_key, item, once))
+            # A broadcast is meant only for the workers that are running.
+            if is_task and not is_routed and self.state.exchanges.get(exchange, {}).get("type") != "fanout":
+                problem = f"no queue is bound to the exchange {exchange!r} with the key {routing_key!r}"
+                raise NotFoundError(f"the task was not sent: {problem}", "queue_not_found")
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: object, **__: object) -> None:
         self._session.soon(self._window.resize, prefetch_count)
@@ -267,6 +272,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             return None
         _envelope.correct_eta(fields["headers"], message._first_received_at)
         fields["delivery_info"]["redelivered"] = message.attempt > 1
+        if fields["headers"].get("task"):
+            fields["properties"].setdefault(_origins.ORIGIN, message.id)
         if message.attempt > 1:
             fields["properties"][REDELIVERED] = message.id
         tag = next(self._delivery_tags)
@@ -290,8 +297,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 if self._transport.has_hub:
                     consumer.session.soon(consumer.ack_soon, message)
                 else:
-                    # Under gevent the task runs next. Without `acks_late`, a crash must not repeat it.
+                    # The task may run next. Without `acks_late`, a crash must not repeat it.
                     consumer.session.run(consumer.ack(message))
+
+    def ack_before_start(self, delivery_tag: int) -> AckOutcome:
+        if not (held := self._unacked.pop(delivery_tag, None)):
+            return "released"
+        consumer, message = held
+        return consumer.session.run(consumer.ack_before_start(message))
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         self.settle(delivery_tag, "nack" if requeue else "dead-letter", "it was rejected")

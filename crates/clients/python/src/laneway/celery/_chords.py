@@ -43,6 +43,7 @@ class Chord:
         self._session, self._results = session, session.part(Results)
         self._prefix = session.key(f"chord/{escape(group_id)}/")
         self._counter = session.key(f"chord-count/{group_id}")
+        self._origins = session.key(f"chord-origin/{escape(group_id)}/")
         self._seconds = seconds and max(seconds, _SECONDS_MIN)
 
     def _commit(self, name: str, value: object, delta: int, version: int = 0, *more: Operation) -> Any:
@@ -54,16 +55,23 @@ class Chord:
             return self._results.commit([count, write])
         return self._session.post(*self._session.commit_request([count, write, *more]))
 
-    def reopen(self, may_be_repeat: bool) -> None:
-        """A frozen chord keeps its id. Applying it again after its end starts another run."""
-        (counter,) = self._session.operate([operation("get", self._counter)])
-        # A repeat sends no members, so it must leave a complete run to send its callback.
-        ended = (_FINISHED,) if may_be_repeat else (_COMPLETE, _FINISHED)
-        if counter.get("value") in ended and (version := self.finish(counter["version"])):
+    def begin(self, origin: str | None) -> None:
+        """A frozen chord keeps its id. Applying it again after its end starts another run.
+
+        A task that runs twice applies it twice with one `origin`, which starts no other run within a day.
+        """
+        marks = [f"{self._origins}{origin}"] if origin else []
+        counter, *found = self._session.operate([operation("get", key) for key in (self._counter, *marks)])
+        if any(each.get("value") for each in found):
+            return
+        # In one commit with the reset, so that a crash between them cannot lose the run.
+        writes = [operation("put", key, value=True, expect=0, required=True, **lasting(DAY)) for key in marks]
+        if counter.get("value") in (_COMPLETE, _FINISHED) and (version := self.finish(counter["version"])):
             expiry = lasting(self._seconds)
-            reset = operation("put", self._counter, value=0, expect=version, required=True, **expiry)
-            run = operation("put", self._prefix + "run", value=new_id(), **expiry)
-            self._session.post(*self._session.commit_request([reset, run]))
+            writes.append(operation("put", self._counter, value=0, expect=version, required=True, **expiry))
+            writes.append(operation("put", self._prefix + "run", value=new_id(), **expiry))
+        if writes:
+            self._session.post(*self._session.commit_request(writes))
 
     def set_size(self, size: int) -> None:
         response = self._commit("size", size, _COMPLETE - size)

@@ -6,8 +6,10 @@ import asyncio
 import contextlib
 import logging
 import math
+import weakref
 from collections.abc import Callable, Sequence
 from time import monotonic
+from typing import Literal
 
 from .. import _tracing
 from .._errors import AuthError, LanewayError, NotFoundError
@@ -21,6 +23,8 @@ from ._options import Options
 from ._session import WAIT, Session, queue_reference
 
 _log = logging.getLogger("laneway")
+
+AckOutcome = Literal["confirmed", "unconfirmed", "released"]
 
 _BATCH_MAX = MessageSource.batch_max
 # How long an ack that nobody waits for is kept, so that it can travel with others or with a receive.
@@ -90,6 +94,10 @@ class Consumer:
         self._lost: dict[Message, float] = {}
         # By message id, the attempt whose ack the broker has not confirmed.
         self._unconfirmed: dict[str, int] = {}
+        # For each task that waits for its ack, whether the broker has confirmed that.
+        self._starting: dict[Message, bool] = {}
+        # The leases of slow receives. They may have ended before the response was read.
+        self._doubtful: weakref.WeakSet[Lease] = weakref.WeakSet()
         self._responded_at = -math.inf
         self._batch_limit = BatchLimit(_BATCH_MAX)
         self._is_stopped = False
@@ -115,8 +123,9 @@ class Consumer:
         transport = self.session.transport
         retries = Retries(transport.nodes, monotonic() + transport.settings.timeout)
         while True:
+            started = monotonic()
             try:
-                return next(iter(self._admit(await self._exchange([], 1), 1)), None)
+                return next(iter(self._admit(await self._exchange([], 1), 1, started)), None)
             except LanewayError as error:
                 if not retries.allow(error):
                     raise
@@ -131,7 +140,8 @@ class Consumer:
 
     def is_leased(self, message: Message) -> bool:
         """Blocks while the broker is out of reach, because a task that cannot be acked would run twice."""
-        if monotonic() - self._responded_at < _CONTACT_SECONDS:
+        is_in_contact = monotonic() - self._responded_at < _CONTACT_SECONDS
+        if is_in_contact and self._leases.get(message) not in self._doubtful:
             return message in self._leases
         return self.session.is_usable and self.session.run(self._confirm_lease(message))
 
@@ -144,7 +154,9 @@ class Consumer:
                 [rejection] = await self._source.renew([message], lease, timeout)
                 if not rejection:
                     self._responded_at = monotonic()
-                    return message in self._leases
+                    if held := self._leases.get(message):
+                        self._doubtful.discard(held)
+                    return bool(held)
                 if not rejection.retryable:
                     break
             failures += 1
@@ -182,7 +194,7 @@ class Consumer:
         self._window.notify()
         if verb == "dead-letter" and self.queue.expires_after:
             verb, error = "ack", None
-        if verb == "ack":
+        if verb == "ack" and message not in self._starting:
             self._unconfirmed[message.id] = message.attempt
             if len(self._unconfirmed) > _UNCONFIRMED_MAX:
                 del self._unconfirmed[next(iter(self._unconfirmed))]
@@ -195,6 +207,17 @@ class Consumer:
         """Returns once the broker has the ack, or the lease has ended."""
         self.settle(message, "ack")
         await self._window.until(lambda: message not in self._leases)
+
+    async def ack_before_start(self, message: Message) -> AckOutcome:
+        """Unlike after `ack`, this consumer takes the message again, because its task may not start."""
+        if message not in self._window.held:
+            return "released"
+        self._starting[message] = False
+        try:
+            await self.ack(message)
+            return "confirmed" if self._starting[message] else "unconfirmed"
+        finally:
+            del self._starting[message]
 
     async def _receive_until_stopped(self) -> None:
         failures, has_backlog, is_gone = 0, False, False
@@ -228,27 +251,28 @@ class Consumer:
             if self._is_stopped:
                 return 0, 0
             count, lease = self._window.room, self.options.lease_seconds
+            started = monotonic()
             if has_backlog:
                 messages = await self._exchange(self._take("ack"), count)
-                self._deliver(self, self._admit(messages, self._window.room))
+                self._deliver(self, self._admit(messages, self._window.room, started))
                 return len(messages), count
-        started = monotonic()
         # A long poll reserves no room, because an idle queue would keep it from the others.
         _, messages = await self._source.exchange([], count, lease, wait, False)
-        # If the process was paused meanwhile, these leases may have ended already.
-        self._responded_at = monotonic() if monotonic() - started < lease / 2 else -math.inf
+        self._responded_at = monotonic()
         if self.queue.is_exclusive:
             # Ids are in the order of sending, which control commands and events should keep.
             messages.sort(key=lambda message: message.id)
-        self._deliver(self, self._admit(messages, self._window.room))
+        self._deliver(self, self._admit(messages, self._window.room, started))
         return len(messages), count
 
-    def _admit(self, messages: list[Message], room: int) -> list[Message]:
+    def _admit(self, messages: list[Message], room: int, asked_at: float) -> list[Message]:
         """Leases the messages, and returns those that Celery is to get."""
         if not messages:
             return []
         timeout = self.session.transport.settings.timeout
         lease = Lease(self._source, messages, self.options.lease_seconds, timeout, self._lose, self._warn)
+        if monotonic() - asked_at >= self.options.lease_seconds / 2:
+            self._doubtful.add(lease)
         self._leases.update(dict.fromkeys(messages, lease))
         self._window.held.update(messages)
         for message in messages:
@@ -317,7 +341,9 @@ class Consumer:
             lease.remove(message)
         if not rejection:
             self._unconfirmed.pop(message.id, None)
-        elif settlement.verb == "ack":
+            if message in self._starting:
+                self._starting[message] = True
+        elif settlement.verb == "ack" and message.id in self._unconfirmed:
             _log.warning("%s", explain(message, f"its ack has failed, so it may run twice: {rejection}"))
 
     def _lose(self, message: Message) -> None:

@@ -13,11 +13,12 @@ from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.utils import json
 
 from ._exchanges import Item
+from ._origins import ORIGIN
 
 _PRIORITY_MAX = 9
 # The broker rounds times, and its nodes' clocks differ.
 _EARLY_MIN = timedelta(seconds=1)
-_AMQP_PROPERTIES = {name for name, _ in amqp.Message.PROPERTIES}
+_KNOWN_PROPERTIES = {ORIGIN, *(name for name, _ in amqp.Message.PROPERTIES)}
 
 
 def encode(message: Mapping[str, Any]) -> Item:
@@ -30,7 +31,7 @@ def encode(message: Mapping[str, Any]) -> Item:
         head = json.dumps(envelope)
     except TypeError:
         # Celery passes unknown options on as properties, and RabbitMQ ignores them.
-        known = {name: value for name, value in message["properties"].items() if name in _AMQP_PROPERTIES}
+        known = {name: value for name, value in message["properties"].items() if name in _KNOWN_PROPERTIES}
         head = json.dumps({**envelope, "properties": known})
     item: Item = {"body": f"{head}\n{body}"}
     headers = message["headers"]

@@ -187,15 +187,18 @@ class Exchanges:
         if error := response["messages"][0].get("error"):
             raise of_detail(error)
 
-    async def publish(self, exchange: str, routing_key: str, item: Item, once: str | None) -> None:
-        """Returns when every queue has the message. With `once`, a repeat under that name sends nothing."""
+    async def publish(self, exchange: str, routing_key: str, item: Item, once: str | None) -> bool:
+        """Returns when every queue has the message, and false if no binding matches.
+
+        With `once`, a repeat under that name sends nothing.
+        """
         if not exchange:
             name = self._session.queue_name(routing_key)
             if name not in self.queues and "attributes" in item:
                 # A task must not be lost because its queue has `no_declare`.
                 await self.declare(Queue(name))
             await self._send(name, [self._with_own_ttl(name, item)], once)
-            return
+            return True
         if "attributes" in item:
             # Without its binding, the task would be dropped.
             for queue in list(self._deferred):
@@ -203,9 +206,8 @@ class Exchanges:
                     await self.declare(queue)
         bindings = await self._bindings(exchange)
         routes = _routes(bindings, routing_key)
-        if not routes and "attributes" in item:
-            _log.warning("dropped a task: no queue is bound to %r with the key %r", exchange, routing_key)
         await asyncio.gather(*(self._send_bound(binding, [item], once) for binding in routes))
+        return bool(routes)
 
     def publish_soon(self, exchange: str, routing_key: str, item: Item) -> None:
         """For transient messages, such as events. Those of one moment share a look-up and a request."""

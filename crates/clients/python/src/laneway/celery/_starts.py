@@ -1,7 +1,8 @@
 """Decides whether a task that a worker has prefetched may still start.
 
-It may not if its lease has ended, if it was revoked while the broker held it, or if it keeps killing its
-worker. No signal of Celery can stop a task, so two methods of each `Request` are replaced.
+It may not if its lease has ended, if another delivery has it, if it was revoked while the broker held it,
+or if it keeps killing its worker. No signal of Celery can stop a task, so two methods of each `Request` are
+replaced.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from celery.exceptions import TaskRevokedError, WorkerLostError
 
 from .._errors import LanewayError
 from ._channel import REDELIVERED, Delivery
+from ._claims import claim_redelivery, claim_start
 from ._consumer import explain
 from ._exchanges import RETENTION_MAX
 from ._revocations import SENT_AT, Revocations
@@ -68,7 +70,7 @@ def _execute(request: Any, pool: Any, options: dict[str, Any]) -> Any:
 
 
 def _on_accepted(request: Any, pool: Any, args: tuple[object, ...]) -> None:
-    if _queues_tasks(pool) and not _check_lease(request):
+    if _queues_tasks(pool) and not (_check_lease(request) and _check_ack(request, pool)):
         # The pool discards this exception.
         raise sys.modules["greenlet"].GreenletExit if pool.is_green else TaskRevokedError(request.id)
     type(request).on_accepted(request, *args)
@@ -85,9 +87,26 @@ def _check_lease(request: Any) -> bool:
     return False
 
 
-def _check_history(request: Any) -> bool:
-    """Makes no request for a task without an ETA, unless it was delivered many times."""
+def _check_ack(request: Any, pool: Any) -> bool:
+    """While a greenlet waits for its ack, another task can block the process until the lease has ended."""
     delivery = request.message
+    if not pool.is_green or request.task.acks_late or request.acknowledged or delivery.acknowledged:
+        return True
+    outcome = delivery.channel.ack_before_start(delivery.delivery_tag)
+    if outcome == "confirmed" or (outcome == "unconfirmed" and claim_start(delivery)):
+        return True
+    _release(request, "its lease has ended")
+    return False
+
+
+def _check_history(request: Any) -> bool:
+    """Makes no request for the first delivery of a task without an ETA."""
+    delivery = request.message
+    if delivery.stored.attempt > 1 and not request.task.acks_late and not claim_redelivery(delivery):
+        _log.info("not starting %s[%s], which another delivery has started", request.name, request.id)
+        _worker_state().task_ready(request)
+        delivery.channel.settle(delivery.delivery_tag, "ack")
+        return False
     session, limit = delivery.consumer.session, delivery.consumer.options.max_restarts
     try:
         if delivery.stored.attempt > limit + 1:
