@@ -37,6 +37,10 @@ pub(super) fn auth(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<Optio
     if raw.jwt_role_claims.is_empty() {
         return Err(checker.refusal("http.jwt_role_claims", "[]", "at least one claim"));
     }
+    if !raw.jwt_keys_url.is_empty() && raw.jwt_audience.is_empty() {
+        let wanted = "the aud claim of Laneway's tokens when jwt_keys_url is set, because those keys also sign the tokens of other applications";
+        return Err(checker.refusal("http.jwt_audience", quoted(&raw.jwt_audience), wanted));
+    }
     Ok(Some(auth.with_role_claims(&raw.jwt_role_claims)))
 }
 

@@ -400,12 +400,13 @@ fn unclear_settings_name_the_cause() {
         ("http.allowed_origins = 5", "a string or a list"),
         ("http.jwt_role_claims = 'scope'", "tokens are not checked"),
         (
-            "http.jwt_keys_url = 'me:hunter2@localhost/keys'",
+            "[http]\njwt_audience = 'a'\njwt_keys_url = 'me:hunter2@localhost/keys'",
             "starts with https://",
         ),
+        ("http.jwt_keys_url = 'https://localhost'", "http.jwt_audience"),
         ("http.jwt_keys_ca_file = 'ca.pem'", "an https URL"),
         (
-            "[http]\njwt_keys_url = 'https://localhost'\njwt_keys_ca_file = 'cluster.toml'",
+            "[http]\njwt_audience = 'a'\njwt_keys_url = 'https://localhost'\njwt_keys_ca_file = 'cluster.toml'",
             "PEM certificates",
         ),
     ] {
@@ -615,7 +616,7 @@ fn released_forms_keep_their_keys_and_never_drop_authentication() {
     fs::write(dir.path().join("cluster.toml"), "").unwrap();
     fs::write(dir.path().join("key"), "07".repeat(32)).unwrap();
     let text = "master_key_file = 'key'\nlimits.commands_max = 7\n\
-        [http]\nconnections_max = 9\njwt_keys_url = 'http://127.0.0.1:1/keys'\n";
+        [http]\nconnections_max = 9\njwt_audience = 'a'\njwt_keys_url = 'http://127.0.0.1:1/keys'\n";
     fs::write(&file, text).unwrap();
     let node = parse_node(&file, text).unwrap();
     let checked = Config::check(&RawCluster::default(), &file, &node, &file);

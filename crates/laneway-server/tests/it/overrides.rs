@@ -172,6 +172,7 @@ fn check_config_shows_no_secret() {
     let environment = [
         ("LANEWAY_ENCRYPTION_KEYS", key.as_str()),
         ("LANEWAY_MASTER_KYE", &key),
+        ("LANEWAY_HTTP_JWT_AUDIENCE", "laneway"),
         (
             "LANEWAY_HTTP_JWT_KEYS_URL",
             "https://me:5ec2e7@127.0.0.1:1/keys?token=5ec2e7",

@@ -19,18 +19,25 @@ fn fixture(name: &str) -> String {
     format!("{}/../laneway-http/tests/keys/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-fn admin_token(kid: &str) -> String {
+fn admin_token(kid: &str, audience: Option<&str>) -> String {
     let mut header = Header::new(Algorithm::RS256);
     header.kid = Some(kid.to_owned());
     let key = EncodingKey::from_rsa_pem(&fs::read(fixture("rsa.key")).unwrap()).unwrap();
-    let claims = json!({"exp": 32_503_680_000u64, "realm_access": {"roles": ["admin"]}});
+    let mut claims = json!({"exp": 32_503_680_000u64, "realm_access": {"roles": ["admin"]}});
+    if let Some(audience) = audience {
+        claims["aud"] = audience.into();
+    }
     jsonwebtoken::encode(&header, &claims, &key).unwrap()
 }
 
 async fn status_with(broker: &Broker, kid: &str) -> u16 {
+    status_for(broker, kid, None).await
+}
+
+async fn status_for(broker: &Broker, kid: &str, audience: Option<&str>) -> u16 {
     match Client::new(&broker.url)
         .unwrap()
-        .with_token(&admin_token(kid))
+        .with_token(&admin_token(kid, audience))
         .status()
         .await
     {
@@ -94,7 +101,9 @@ async fn jwks_behind_a_private_ca_is_fetched_again_for_a_new_key() {
     );
 
     let ca = fixture("ca.crt");
-    let http = format!("[http]\njwt_keys_url = '{url}'\njwt_role_claims = 'realm_access.roles'\n");
+    let http = format!(
+        "[http]\njwt_keys_url = '{url}'\njwt_audience = 'laneway'\njwt_role_claims = 'realm_access.roles'\n"
+    );
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let brokers = [
         Broker::start_on(
@@ -110,10 +119,12 @@ async fn jwks_behind_a_private_ca_is_fetched_again_for_a_new_key() {
             broker.wait_for_log("listening"),
         ];
         assert!(!format!("{lines:?}").contains("hunter2"), "{lines:?}");
-        assert_eq!(status_with(broker, "old").await, 200);
+        for (audience, status) in [(Some("laneway"), 200), (Some("billing"), 401), (None, 401)] {
+            assert_eq!(status_for(broker, "old", audience).await, status, "{audience:?}");
+        }
     }
     *kid.lock() = "new";
-    assert_eq!(status_with(&brokers[0], "new").await, 200);
+    assert_eq!(status_for(&brokers[0], "new", Some("laneway")).await, 200);
 }
 
 #[tokio::test]

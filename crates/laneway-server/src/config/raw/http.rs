@@ -49,7 +49,7 @@ pub(crate) struct RawHttpSettings {
     /// Unit: path. Default: `""`.
     pub jwt_key_file: String,
     /// JWKS URL, instead of `jwt_key_file`. Fetched at startup, hourly, and when a token names an unknown key
-    /// (at most every 3 s; the request waits).
+    /// (at most every 3 s; the request waits). It needs `jwt_audience`.
     ///
     /// Unit: URL. Default: `""`.
     pub jwt_keys_url: String,
@@ -57,7 +57,8 @@ pub(crate) struct RawHttpSettings {
     ///
     /// Unit: text. Default: `""`.
     pub jwt_issuer: String,
-    /// Required `aud` claim. Empty accepts any.
+    /// Required `aud` claim. `jwt_keys_url` needs it. If it is empty, tokens that a public key verifies must
+    /// have no `aud`.
     ///
     /// Unit: text. Default: `""`.
     pub jwt_audience: String,
