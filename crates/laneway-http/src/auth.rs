@@ -8,10 +8,12 @@ use std::time::Duration;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, Validation, decode};
+use laneway_node::bounded_json;
 use parking_lot::RwLock;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::error::ApiError;
@@ -57,7 +59,7 @@ impl fmt::Debug for Auth {
 pub struct TokenRules {
     /// Its `iss`, if that counts.
     pub issuer: Option<String>,
-    /// One of its `aud`, if that counts.
+    /// One of its `aud`. Without this, a token that a public key verifies must name no audience.
     pub audience: Option<String>,
     /// How far clocks may be apart.
     pub clock_skew: Duration,
@@ -66,13 +68,18 @@ pub struct TokenRules {
 impl TokenRules {
     /// For tokens signed by a key with these algorithms, which are of one family.
     fn validation(&self, algorithms: Vec<Algorithm>) -> Validation {
+        let is_hmac = matches!(
+            algorithms[0],
+            Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
+        );
         let mut validation = Validation::new(algorithms[0]);
         validation.algorithms = algorithms;
         validation.leeway = self.clock_skew.as_secs();
         validation.validate_nbf = true;
         match &self.audience {
             Some(audience) => validation.set_audience(&[audience]),
-            None => validation.validate_aud = false,
+            // An identity provider signs the tokens of all its applications with the same public keys.
+            None => validation.validate_aud = !is_hmac,
         }
         if let Some(issuer) = &self.issuer {
             validation.set_issuer(&[issuer]);
@@ -155,8 +162,12 @@ impl Auth {
             self.wait_for_fetch().await;
         }
         for (key, validation) in self.keys().iter().filter(|(key, _)| header.matches(key)) {
-            match decode::<Value>(token, &key.decoding, validation) {
-                Ok(token) => return Claims::read(&token.claims, &self.role_claims),
+            match decode::<Box<RawValue>>(token, &key.decoding, validation) {
+                Ok(token) => {
+                    let claims: Value = bounded_json::parse(token.claims.get().as_bytes())
+                        .map_err(|error| invalid(&format!("its claims are refused: {error}")))?;
+                    return Claims::read(&claims, &self.role_claims, self.rules.clock_skew);
+                }
                 Err(error) if *error.kind() == ErrorKind::InvalidSignature => {}
                 Err(error) => return Err(invalid(&reason(&error))),
             }
@@ -218,7 +229,7 @@ impl Header {
         let header: Self = token
             .split_once('.')
             .and_then(|(header, _)| BASE64_URL_SAFE_NO_PAD.decode(header).ok())
-            .and_then(|json| serde_json::from_slice(&json).ok())
+            .and_then(|json| bounded_json::parse(&json).ok())
             .ok_or_else(|| invalid("it is not a JWT with a supported algorithm"))?;
         // RFC 7515 section 4.1.11. No extension is supported.
         if header.crit.is_some() {
@@ -241,7 +252,7 @@ fn reason(error: &jsonwebtoken::errors::Error) -> Cow<'static, str> {
         ErrorKind::ExpiredSignature => "it has expired".into(),
         ErrorKind::ImmatureSignature => "it is not valid yet".into(),
         ErrorKind::InvalidIssuer => "wrong issuer (iss)".into(),
-        ErrorKind::InvalidAudience => "wrong audience (aud)".into(),
+        ErrorKind::InvalidAudience => "wrong audience (aud): it must be the node's jwt_audience".into(),
         ErrorKind::MissingRequiredClaim(claim) => format!("it has no {claim}").into(),
         _ => format!("it is malformed ({error})").into(),
     }

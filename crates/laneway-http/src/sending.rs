@@ -15,12 +15,11 @@ use crate::stamp;
 pub(crate) fn due(delay: Option<u32>, deliver_at: Option<&str>) -> Result<Option<Due>, String> {
     match (delay, deliver_at) {
         (Some(_), Some(_)) => Err("deliverAt and delay cannot be combined".to_owned()),
-        (None, Some(text)) => stamp::parse(text).map(|time| Some(Due::At(time))).ok_or_else(|| {
-            format!(
-                "deliverAt must be an RFC 3339 time such as 2027-01-31T09:00:00Z, not {}",
-                quoted(text)
-            )
-        }),
+        (None, Some(text)) => Ok(Some(Due::At(stamp::parse_time(
+            "deliverAt",
+            text,
+            stamp::Purpose::Action,
+        )?))),
         (delay, None) => Ok(delay.map(Due::AfterSeconds)),
     }
 }
@@ -140,5 +139,6 @@ pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String>
         controls,
         keep_seconds,
         job,
+        ..Outgoing::default()
     })
 }

@@ -49,6 +49,8 @@ settings! {
         ON_EXHAUSTED: Park = "laneway.onExhausted", (3, "parking");
         /// Seconds without a receive after which the queue is deleted.
         EXPIRES_AFTER: u32 = "laneway.expiresAfter", (5, "expiresAfter");
+        /// The broker created the queue for the undeliverable copies of the topic with this registry key.
+        FAILED_COPIES_OF: u128 = "laneway.failedCopiesOf", (10, "a queue for a topic's failed copies");
     }
     flags {
         /// The queue has had per-key limits. It stays on, so that lifting them does not break producers that
@@ -68,6 +70,8 @@ settings! {
         Encrypted = "laneway.encrypted", (3, "encryptionEnabled");
         /// The queue has had a message with a priority. It stays on.
         Priorities = "laneway.priorities", (3, "priority");
+        /// The queue has had a job with a chosen id in its group's slot, and not in the id's. It stays on.
+        GroupedChosenIds = "laneway.groupedChosenIds", (10, "a jobId with a groupId");
     }
 }
 
@@ -82,6 +86,16 @@ pub trait SettingValue: Sized {
 }
 
 impl SettingValue for u32 {
+    fn parse(text: &str) -> Option<Self> {
+        text.parse().ok()
+    }
+
+    fn text(self) -> String {
+        self.to_string()
+    }
+}
+
+impl SettingValue for u128 {
     fn parse(text: &str) -> Option<Self> {
         text.parse().ok()
     }

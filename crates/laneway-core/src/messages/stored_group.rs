@@ -6,13 +6,15 @@ use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::jobs::{JobRetry, JobSpec, LogGap};
+use super::jobs::{JobRetry, JobSpec, LogGap, SenderId};
 use super::workflows::{Plan, StepPlan};
 
-/// A later field of a [`JobSpec`]. Variants are only added at the end, each with a feature level.
+/// A later field of a [`JobSpec`] or [`Plan`]. Variants are only added at the end, each with a feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum JobPart {
     LogGap(LogGap),
+    /// Needs feature level 10.
+    Owner(SenderId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,10 +34,12 @@ impl Extended {
             is_truncated,
             group,
             log_gap: None,
+            owner: None,
         };
         for part in parts {
             match part {
                 JobPart::LogGap(gap) => spec.log_gap = Some(gap),
+                JobPart::Owner(owner) => spec.owner = Some(owner),
             }
         }
         spec
@@ -44,7 +48,8 @@ impl Extended {
 
 impl JobSpec {
     fn parts(&self) -> Vec<JobPart> {
-        Vec::from_iter(self.log_gap.map(JobPart::LogGap))
+        let parts = [self.log_gap.map(JobPart::LogGap), self.owner.map(JobPart::Owner)];
+        parts.into_iter().flatten().collect()
     }
 }
 
@@ -158,7 +163,11 @@ impl From<Plan> for StoredPlan {
             key: plan.key,
             keep_seconds: plan.keep_seconds,
             timeout_seconds: plan.timeout_seconds,
-            parks: Extended(plan.parks, plan.group, Vec::new()),
+            parks: Extended(
+                plan.parks,
+                plan.group,
+                Vec::from_iter(plan.owner.map(JobPart::Owner)),
+            ),
             steps: plan.steps,
         }
     }
@@ -166,7 +175,11 @@ impl From<Plan> for StoredPlan {
 
 impl From<StoredPlan> for Plan {
     fn from(stored: StoredPlan) -> Self {
-        let Extended(parks, group, _) = stored.parks;
+        let Extended(parks, group, parts) = stored.parks;
+        let owner = parts.into_iter().find_map(|part| match part {
+            JobPart::Owner(owner) => Some(owner),
+            JobPart::LogGap(_) => None,
+        });
         Self {
             project: stored.project,
             key: stored.key,
@@ -175,6 +188,7 @@ impl From<StoredPlan> for Plan {
             parks,
             steps: stored.steps,
             group,
+            owner,
         }
     }
 }
@@ -184,5 +198,6 @@ impl Hash for Plan {
         (&self.project, &self.key, self.keep_seconds, self.timeout_seconds).hash(state);
         (self.parks, &self.steps).hash(state);
         self.group.iter().for_each(|group| group.hash(state));
+        self.owner.iter().for_each(|owner| owner.hash(state));
     }
 }

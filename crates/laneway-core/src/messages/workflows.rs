@@ -80,6 +80,8 @@ pub struct Plan {
     pub steps: Vec<StepPlan>,
     /// The tenant of all its jobs. Needs feature level 8.
     pub group: Option<Box<str>>,
+    /// Its sender, if a key or an idempotency key names it. Needs feature level 10.
+    pub owner: Option<super::jobs::SenderId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -1,8 +1,10 @@
-//! Reads the subject and the roles of a verified token.
+//! Reads the subject, the roles and the expiry of a verified token.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::invalid;
 use crate::error::ApiError;
@@ -17,10 +19,16 @@ const SUBJECT_BYTES_MAX: usize = 1024;
 pub(crate) struct Claims {
     pub(crate) subject: Option<Arc<str>>,
     pub(crate) roles: Vec<String>,
+    /// When a request that waits must end. `None` is beyond the clock's range.
+    pub(crate) expires: Option<Instant>,
 }
 
 impl Claims {
-    pub(super) fn read(claims: &Value, role_claims: &[String]) -> Result<Self, ApiError> {
+    pub(super) fn read(
+        claims: &Value,
+        role_claims: &[String],
+        clock_skew: Duration,
+    ) -> Result<Self, ApiError> {
         let subject = match &claims["sub"] {
             Value::Null => None,
             Value::String(subject) if subject.len() <= SUBJECT_BYTES_MAX => Some(subject.as_str().into()),
@@ -44,8 +52,28 @@ impl Claims {
                 _ => {}
             }
         }
-        Ok(Self { subject, roles })
+        let expires = time_left(claims, clock_skew).and_then(|left| Instant::now().checked_add(left));
+        Ok(Self {
+            subject,
+            roles,
+            expires,
+        })
     }
+}
+
+/// The time until `exp`. A token that is already past it has the time for which it is still accepted, or its
+/// long polls would return at once and repeat without a pause.
+fn time_left(claims: &Value, clock_skew: Duration) -> Option<Duration> {
+    let exp = Duration::try_from_secs_f64(claims["exp"].as_f64()?).ok()?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    // The verifier compares whole seconds.
+    let refused = exp
+        .saturating_add(clock_skew)
+        .saturating_add(Duration::from_secs(1));
+    Some(
+        exp.checked_sub(now)
+            .unwrap_or_else(|| refused.saturating_sub(now)),
+    )
 }
 
 /// Follows a dotted path. Claim names may contain dots themselves, as in `https://example.com/roles`.

@@ -204,6 +204,19 @@ async fn invalid_claims_and_headers_are_rejected() {
 }
 
 #[tokio::test]
+async fn without_an_audience_a_public_key_accepts_no_token_that_names_one() {
+    let key = EncodingKey::from_rsa_pem(fixture("rsa.key").as_bytes()).unwrap();
+    let auth = load(&fixture("rsa.pub"));
+    assert!(auth.verify(&token(RS256, "k")).await.is_ok());
+    for audience in [json!("billing"), json!(["billing", "shop"])] {
+        let claims = json!({"exp": LATER, "aud": audience});
+        let refused = auth.verify(&sign(&json!({"alg": RS256}), &claims, &key)).await;
+        assert!(refused.unwrap_err().failure().message.contains("jwt_audience"));
+        assert!(load(SECRET).verify(&hmac_token(&claims, SECRET)).await.is_ok());
+    }
+}
+
+#[tokio::test]
 async fn key_signs_only_with_its_own_algorithm() {
     let auth = load(&key_set("alg", json!("RS256")));
     assert!(auth.verify(&token(RS256, "k")).await.is_ok());

@@ -24,6 +24,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
     let mut call = Call::read(gateway, request, &[]).await?;
     let trace_parent = call.trace_parent();
+    let sender = call.caller().sender_id();
     let body: wire::JobBatch = call.body()?;
     // The payloads are copied once more, and the reserved peak has room for two copies.
     call.free_body();
@@ -34,6 +35,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
             new_message(message).map_err(|why| ApiError::bad_request(format!("messages[{index}]: {why}")))?;
         call.messages().require_job_fields(outgoing.job).await?;
         outgoing.message.trace_parent = trace_parent;
+        outgoing.sender = sender;
         messages.push(outgoing);
     }
     map_payloads(&mut messages, |outgoing| &mut outgoing.message.body);

@@ -108,7 +108,7 @@ async fn authenticate(gateway: &Gateway, path: &str, token: &str) -> Result<Prin
     let caller = match &gateway.config.auth {
         Some(jwt) if !(gateway.config.api_keys && token.starts_with(API_KEY_PREFIX)) => {
             let claims = Box::pin(jwt.verify(token)).await?;
-            return Ok(Principal::from_jwt(claims.subject, claims.roles));
+            return Ok(Principal::from_jwt(claims.subject, claims.roles).until(claims.expires));
         }
         _ if STATUS_PATHS.contains(&path) => Box::pin(access.authenticate_for_status(token)).await,
         _ => Box::pin(access.authenticate(token)).await,

@@ -63,7 +63,7 @@ pub(super) async fn page(
     call: &Call,
     page: Page<JobStatus>,
     show: impl Fn(JobStatus) -> wire::Job,
-) -> Response {
+) -> wire::JobPage {
     let holds = call
         .messages()
         .job_holds(page.items.iter().map(|status| &status.job));
@@ -75,7 +75,7 @@ pub(super) async fn page(
         body.jobs.push(job);
     }
     body.next_cursor = page.next_cursor;
-    json::response(StatusCode::OK, &body)
+    body
 }
 
 pub(crate) async fn wake(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -115,7 +115,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
 pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
     let NoFields {} = call.body()?;
-    let job = read(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
+    let job = find(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
     let deleted = call.messages().delete_job(&job).await;
     let note = AuditNote::Changed {
         detail: format!(" job {}", job.reference()),
@@ -148,7 +148,16 @@ async fn authorize(call: &Call, id: JobRef) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// The job, if the caller may see it.
 pub(super) async fn read(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
+    let status = find(call, id, wait_seconds).await?;
+    let owner = status.job.record.spec().and_then(|spec| spec.owner);
+    call.caller().check_owner(owner)?;
+    Ok(status)
+}
+
+/// The job, whoever sent it. For routes that have a permission of their own, and show nothing of it.
+pub(super) async fn find(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
     let (caller, stop) = (call.caller(), Box::pin(call.gateway.closing()));
     let status = call
         .messages()

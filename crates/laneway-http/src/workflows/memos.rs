@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_wire::workflows as wire;
 
-use super::job::{NOT_FOUND, read};
+use super::job::{NOT_FOUND, find, read};
 use super::params;
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
@@ -34,7 +34,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 pub(crate) async fn forget(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
     let NoFields {} = call.body()?;
-    let job = read(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
+    let job = find(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
     let forgotten = call.messages().forget_memos(&job).await;
     let note = AuditNote::Changed {
         detail: format!(" memos of job {}", job.reference()),

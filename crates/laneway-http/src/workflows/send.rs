@@ -45,8 +45,15 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     (response.id, response.duplicate) = (id.to_string(), accepted.sent.duplicate);
     if wait_seconds > 0 {
         call.release_body();
+        let waiting = async {
+            // A duplicate does not wait for a job that its caller may not read.
+            if accepted.sent.duplicate {
+                read(&call, id, 0).await?;
+            }
+            read(&call, id, wait_seconds).await
+        };
         // The job is stored, and an error would invite the caller to send it again.
-        let status = Box::pin(read(&call, id, wait_seconds)).await.ok();
+        let status = Box::pin(waiting).await.ok();
         response.job = status.map(|status| disclose(&call, status));
     }
     let status = if response.duplicate {
@@ -98,8 +105,9 @@ async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<
     if let Some(id) = outgoing.job.chosen_id {
         check_chosen_ids(call.messages(), call.caller(), vec![id]).await?;
     }
-    create_if_missing(call, queue).await?;
     outgoing.message.trace_parent = call.trace_parent();
+    outgoing.sender = call.caller().sender_id();
+    create_if_missing(call, queue, &outgoing, key).await?;
     let mut batch = vec![outgoing];
     map_payloads(&mut batch, |outgoing| &mut outgoing.message.body);
     let results = call.messages().send_outgoing(queue, batch, key).await;
@@ -110,7 +118,12 @@ async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<
     })
 }
 
-async fn create_if_missing(call: &Call, queue: &QueueRef) -> Result<(), ApiError> {
+async fn create_if_missing(
+    call: &Call,
+    queue: &QueueRef,
+    outgoing: &Outgoing,
+    key: Option<&str>,
+) -> Result<(), ApiError> {
     let QueueKey::Name(name) = &queue.key else {
         return Ok(());
     };
@@ -120,6 +133,7 @@ async fn create_if_missing(call: &Call, queue: &QueueRef) -> Result<(), ApiError
     {
         return Ok(());
     }
+    call.messages().check_first_send(outgoing, key).await?;
     match Box::pin(job_defaults::create(call, name, QueueSettings::default(), None)).await {
         // Another caller has just created it with other settings.
         Err(error) if error.code() == ErrorCode::QueueExists.as_str() => Ok(()),

@@ -56,12 +56,18 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         parks: body.on_failure == Some(wire::OnFailure::Park),
         group: body.group_id,
         steps,
+        sender: call.caller().sender_id(),
     };
     let (project, key) = (call.caller().project(), call.idempotency_key()?);
     let (status, duplicate) = Box::pin(call.messages().create_workflow(project, new, key)).await?;
     // The first workflow of this key may use other queues.
     check_queues(&call, &status.workflow)?;
+    let is_readable = check_owner(&call, &status.workflow).is_ok();
     let mut body = view::workflow(status);
+    if !is_readable {
+        body.steps.clear();
+        body.queues.clear();
+    }
     body.duplicate = Some(duplicate);
     let status = if duplicate {
         StatusCode::OK
@@ -172,7 +178,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
     let call = Call::read(gateway, request, &[]).await?;
     let NoFields {} = call.body()?;
     let id = params::id(&call, NOT_FOUND)?;
-    authorize(&call, id).await?;
+    read(&call, id, 0).await?;
     let status = Box::pin(call.messages().cancel_workflow(call.caller().project(), id)).await;
     // A workflow spans queues, so the event's target is its id.
     let note = AuditNote::Changed {
@@ -189,7 +195,9 @@ pub(crate) async fn list_jobs(gateway: Gateway, request: Request) -> Result<Resp
     let (project, page) = (call.caller().project(), call.page()?);
     let (workflow, page) = Box::pin(call.messages().step_jobs(project, id, &step, state, &page)).await?;
     check_queues(&call, &workflow)?;
-    Ok(job::page(&call, page, |status| job::disclose(&call, status)).await)
+    check_owner(&call, &workflow)?;
+    let body = job::page(&call, page, |status| job::disclose(&call, status)).await;
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn add_jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -235,12 +243,20 @@ async fn step_jobs(call: &Call, given: Vec<wire::WorkflowJob>) -> Result<Vec<Ste
 
 async fn authorize(call: &Call, id: WorkflowId) -> Result<(), ApiError> {
     if call.caller().has_patterns() {
-        read(call, id, 0).await?;
+        find(call, id, 0).await?;
     }
     Ok(())
 }
 
+/// The workflow, if the caller may see it.
 async fn read(call: &Call, id: WorkflowId, wait_seconds: u32) -> Result<WorkflowStatus, ApiError> {
+    let status = find(call, id, wait_seconds).await?;
+    check_owner(call, &status.workflow)?;
+    Ok(status)
+}
+
+/// The workflow, whoever sent it.
+async fn find(call: &Call, id: WorkflowId, wait_seconds: u32) -> Result<WorkflowStatus, ApiError> {
     let (project, stop) = (call.caller().project(), Box::pin(call.gateway.closing()));
     let status = call.messages().workflow(project, id, wait_seconds, stop).await?;
     check_queues(call, &status.workflow)?;
@@ -250,4 +266,10 @@ async fn read(call: &Call, id: WorkflowId, wait_seconds: u32) -> Result<Workflow
 fn check_queues(call: &Call, workflow: &Workflow) -> Result<(), Denied> {
     let mut queues = workflow.queues.iter();
     queues.try_for_each(|queue| call.caller().check_queue(queue))
+}
+
+/// Any sender can learn the id of a workflow that has a key, so the id alone gives no access.
+fn check_owner(call: &Call, Workflow { plan, .. }: &Workflow) -> Result<(), Denied> {
+    call.caller()
+        .check_owner(plan.owner.filter(|_| plan.key.is_some()))
 }

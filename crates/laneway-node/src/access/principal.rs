@@ -1,8 +1,12 @@
 //! An authenticated caller, and what it may do.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use laneway_core::access::{ApiKey, ApiKeyId};
+use laneway_core::internal::jobs::SenderId;
+use ring::digest::{SHA256, digest};
+use tokio::time::Instant;
 
 use super::Permission;
 use crate::quotas::DEFAULT_PROJECT;
@@ -20,7 +24,14 @@ pub enum Denied {
     Unscoped,
     #[error("this needs a key of the default project")]
     Project,
+    #[error(
+        "another caller sent this with a unique key, dedupId or key, so it needs the permission {}",
+        Permission::Peek.name()
+    )]
+    Owner,
 }
+
+const ANONYMOUS: &str = "anonymous";
 
 /// A caller. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -35,12 +46,14 @@ struct Identity {
     roles: Vec<String>,
     key: Option<ApiKeyId>,
     queues: Option<Vec<String>>,
+    /// When its JWT expires.
+    expires: Option<Instant>,
 }
 
 impl Principal {
     /// The caller when authentication is off. It may do everything.
     pub fn anonymous() -> Self {
-        Self::admin("anonymous")
+        Self::admin(ANONYMOUS)
     }
 
     /// The holder of a verified JWT. Unknown roles grant nothing.
@@ -64,6 +77,7 @@ impl Principal {
             roles,
             key: None,
             queues: None,
+            expires: None,
         }))
     }
 
@@ -75,6 +89,7 @@ impl Principal {
             roles: spec.roles,
             key: Some(id),
             queues: spec.queues,
+            expires: None,
         }))
     }
 
@@ -83,6 +98,42 @@ impl Principal {
             project: project.to_owned(),
             ..Identity::clone(&self.0)
         }))
+    }
+
+    /// The same caller, whose long polls and streams end at `expires`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn until(mut self, expires: Option<Instant>) -> Self {
+        Arc::make_mut(&mut self.0).expires = expires;
+        self
+    }
+
+    pub(super) fn expires(&self) -> Option<Instant> {
+        self.0.expires
+    }
+
+    /// Identifies its API key, or the subject of its JWT. It is stored, so it never changes. The hash is
+    /// cryptographic, because a user may be able to choose a subject.
+    #[doc(hidden)]
+    pub fn sender_id(&self) -> SenderId {
+        let hash = match self.0.key {
+            Some(id) => digest(&SHA256, format!("key:{id}").as_bytes()),
+            None if self.actor() == ANONYMOUS => return SenderId::default(),
+            None => digest(&SHA256, self.actor().as_bytes()),
+        };
+        let start = hash.as_ref().first_chunk().expect("a digest has 32 bytes");
+        SenderId(NonZeroU64::MIN | u64::from_le_bytes(*start))
+    }
+
+    /// Checks that it may read a job or workflow with this owner.
+    #[doc(hidden)]
+    pub fn check_owner(&self, owner: Option<SenderId>) -> Result<(), Denied> {
+        match owner {
+            Some(owner) if self.check(Permission::Peek).is_err() && owner != self.sender_id() => {
+                Err(Denied::Owner)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Its name in the audit trail.
@@ -181,6 +232,13 @@ mod tests {
             [b'*', rest @ ..] => (0..=name.len()).any(|skip| by_backtracking(rest, &name[skip..])),
             [first, rest @ ..] => name.first() == Some(first) && by_backtracking(rest, &name[1..]),
         }
+    }
+
+    #[test]
+    fn sender_id_is_golden() {
+        let caller = Principal::from_jwt(Some("ada".into()), Vec::new());
+        assert_eq!(caller.sender_id().0.get(), 8_629_373_429_179_270_261);
+        assert_eq!(Principal::anonymous().sender_id(), SenderId::default());
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Ends the long polls of a revoked key. All polls of one key share one task, which confirms the key while
-//! any of them waits.
+//! Ends the long polls of a revoked key or an expired JWT. All polls of one key share one task, which
+//! confirms the key while any of them waits.
 
 use std::collections::BTreeMap;
 
@@ -34,11 +34,14 @@ impl Access {
     }
 
     /// Resolves within a second after the caller's API key is revoked, or the catalog's leader stops
-    /// confirming it. Never resolves for other callers. Cancel safe.
+    /// confirming it, or when its JWT expires. Never resolves for other callers. Cancel safe.
     #[doc(hidden)]
     pub async fn revocation(&self, caller: &Principal) {
         let Some(id) = caller.key_id() else {
-            return std::future::pending().await;
+            return match caller.expires() {
+                Some(expires) => sleep_until(expires).await,
+                None => std::future::pending().await,
+            };
         };
         let mut ended = {
             let mut watched = self.watched.lock();

@@ -1,7 +1,7 @@
 //! The job controls that are stored with a message, as a hidden attribute.
 
 use laneway_core::internal::controls::PRIORITY_MAX;
-use laneway_core::internal::jobs::{JobId, JobRetry};
+use laneway_core::internal::jobs::{JobId, JobRetry, SenderId};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,8 @@ enum Tag {
     Job,
     /// Needs feature level 8.
     DeadJob(Box<DeadJob>),
+    /// Needs feature level 10.
+    Owner(SenderId),
 }
 
 /// What a record knows beyond its message. It is stored in the dead letter's [`Header`].
@@ -45,6 +47,8 @@ pub(crate) struct Header {
     /// It was sent as a job. Only the machine knows whether it still is one.
     pub(super) is_job: bool,
     pub(super) dead_job: Option<Box<DeadJob>>,
+    /// That of its record, for a replay that has to make the record again.
+    pub(super) owner: Option<SenderId>,
 }
 
 impl Header {
@@ -57,6 +61,7 @@ impl Header {
             self.is_keyed.then_some(Tag::Keyed),
             self.is_job.then_some(Tag::Job),
             self.dead_job.clone().map(Tag::DeadJob),
+            self.owner.map(Tag::Owner),
         ];
         let tags: Vec<_> = tags.into_iter().flatten().collect();
         (!tags.is_empty()).then(|| Attribute {
@@ -78,6 +83,7 @@ impl Header {
                 Tag::Keyed => header.is_keyed = true,
                 Tag::Job => header.is_job = true,
                 Tag::DeadJob(job) => header.dead_job = Some(job),
+                Tag::Owner(owner) => header.owner = Some(owner),
             }
         }
         header
@@ -104,6 +110,7 @@ mod tests {
             is_keyed: true,
             is_job: false,
             dead_job: None,
+            owner: None,
         };
         let mut attributes = vec![Attribute::text("a", "b")];
         attributes.extend(header.to_attribute());
@@ -117,5 +124,12 @@ mod tests {
         let stored = job.to_attribute().unwrap();
         assert_eq!(stored.value[..], [1, 1, 4]);
         assert_eq!(Header::read(&[stored]), job);
+        let owned = Header {
+            owner: Some(SenderId::default()),
+            ..Header::default()
+        };
+        let stored = owned.to_attribute().unwrap();
+        assert_eq!(stored.value[..], [1, 1, 6, 1]);
+        assert_eq!(Header::read(&[stored]), owned);
     }
 }

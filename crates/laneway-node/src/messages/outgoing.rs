@@ -1,10 +1,10 @@
 //! What a sender gives the broker with a message, and what it gets back.
 
 use laneway_core::internal::controls::{Due, Once};
-use laneway_core::internal::jobs::{JobId, JobRef, JobRetry, NAME_BYTES_MAX, clipped};
+use laneway_core::internal::jobs::{JobId, JobRef, JobRetry, NAME_BYTES_MAX, SenderId, clipped};
 use serde::Serialize;
 
-use super::{Attribute, DeadLetterInfo, NewMessage, SentMessage};
+use super::{Attribute, DeadLetterInfo, NewMessage, SentMessage, WallTime};
 
 /// The attribute that holds a job's name.
 pub const NAME_ATTRIBUTE: &str = "job";
@@ -18,6 +18,17 @@ pub struct Outgoing {
     pub keep_seconds: Option<u32>,
     /// Applies only to a job. Needs feature level 5.
     pub job: JobRequest,
+    /// Applies only to a job.
+    pub sender: SenderId,
+    /// When the job that already has its chosen id was sent. The broker sets it.
+    pub first_sent: Option<WallTime>,
+}
+
+impl Outgoing {
+    /// The id that the sender chose, which counts only for a job.
+    pub(super) fn chosen_id(&self) -> Option<u128> {
+        self.keep_seconds.and(self.job.chosen_id)
+    }
 }
 
 impl From<(NewMessage, Controls)> for Outgoing {

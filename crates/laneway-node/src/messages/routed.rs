@@ -7,8 +7,9 @@ use laneway_core::ids::{MessageId, QueueId, Slot};
 use laneway_core::internal::controls::{
     ControlItem, ControlOp, Due, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
-use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId, Keep};
+use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId, Keep, SenderId};
 use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane, Sent, uuid_v7};
+use laneway_raft::FeatureLevel;
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
@@ -44,6 +45,7 @@ pub(super) struct Routed<'a> {
     /// The details for a job's record, such as its arguments.
     described: Option<Box<Described>>,
     chosen_id: Option<u128>,
+    first_sent: Option<WallTime>,
     /// What is stored with the body.
     pub(super) envelope: Envelope,
     body: Cow<'a, [u8]>,
@@ -59,6 +61,7 @@ impl<'a> Routed<'a> {
     ) -> Result<Self, Error> {
         let (message, controls) = (&outgoing.message, &outgoing.controls);
         let dedup_id = dedup_id(queue, outgoing);
+        let owner = owner(messages, outgoing, dedup_id.is_some());
         let retry_key = idempotency.map(|given| hash128(&(given, index as u64)));
         let keys = placement_keys(queue, outgoing, dedup_id.as_deref(), retry_key, batch_hash);
         let Placement {
@@ -92,12 +95,19 @@ impl<'a> Routed<'a> {
                 once: controls.once,
             },
             keep_seconds: outgoing.keep_seconds,
-            described: described(messages, queue, outgoing)?,
-            chosen_id: chosen_id(outgoing),
+            described: described(messages, queue, outgoing, owner)?,
+            chosen_id: outgoing.chosen_id(),
+            first_sent: outgoing.first_sent,
             envelope: Envelope {
                 id_seed,
                 dedup_id,
-                ..envelope(message, controls, is_keyed, outgoing.keep_seconds.is_some())
+                ..envelope(
+                    message,
+                    controls,
+                    is_keyed,
+                    outgoing.keep_seconds.is_some(),
+                    owner,
+                )
             },
             body: sealed.map_or(Cow::Borrowed(&message.body[..]), Cow::Owned),
         })
@@ -113,6 +123,9 @@ impl<'a> Routed<'a> {
 
     /// Says which job record to create, if any, and appends the job's arguments to `blob`.
     pub(super) fn keep(&self, blob: &mut Vec<u8>) -> Keep {
+        if let Some(sent) = self.first_sent {
+            return Keep::Repeated(sent);
+        }
         match (self.keep_seconds, &self.described) {
             (None, _) => Keep::No,
             (Some(seconds), None) => Keep::Seconds(seconds),
@@ -173,7 +186,9 @@ fn placement_keys<'a>(
     Keys {
         group,
         tenant,
-        chosen: chosen_id(outgoing).map(|chosen| JobId::of_chosen(&queue.project, chosen)),
+        chosen: outgoing
+            .chosen_id()
+            .map(|chosen| JobId::of_chosen(&queue.project, chosen)),
         unique: unique.map(|unique| super::placement::unique_hash(group.or(tenant), &unique.key)),
         dedup: dedup_id.map(|id| hash128(&("dedup", queue.id, scope, id))),
         source: outgoing.controls.once.map(|once| once.source),
@@ -182,9 +197,12 @@ fn placement_keys<'a>(
     }
 }
 
-/// The id that the sender chose, which counts only for a job.
-fn chosen_id(outgoing: &Outgoing) -> Option<u128> {
-    outgoing.keep_seconds.and(outgoing.job.chosen_id)
+/// A job has an owner if another sender could learn its id by repeating a key.
+fn owner(messages: &Messages, outgoing: &Outgoing, has_dedup_id: bool) -> Option<SenderId> {
+    let has_owner = outgoing.keep_seconds.is_some()
+        && (has_dedup_id || outgoing.controls.unique.is_some())
+        && messages.router.feature_level() >= FeatureLevel::RELEASE_0_10;
+    has_owner.then_some(outgoing.sender)
 }
 
 /// The message's due time, unless that has passed. A message with one is *scheduled*.
@@ -217,11 +235,14 @@ fn described(
     messages: &Messages,
     queue: &Queue,
     outgoing: &Outgoing,
+    owner: Option<SenderId>,
 ) -> Result<Option<Box<Described>>, Error> {
     if outgoing.keep_seconds.is_none() || !(messages.has_details() || outgoing.job.is_set()) {
         return Ok(None);
     }
-    Ok(Some(Box::new(messages.describe(queue, outgoing)?)))
+    Ok(Some(Box::new(
+        messages.describe(queue, outgoing)?.owned_by(owner),
+    )))
 }
 
 /// The sender's dedup id, or the body's hash if the queue deduplicates by content.
@@ -252,7 +273,13 @@ fn lane_group_of<'a>(is_scheduled: bool, controls: &Controls, key: &'a str) -> C
     }
 }
 
-pub(super) fn envelope(message: &NewMessage, controls: &Controls, is_keyed: bool, is_job: bool) -> Envelope {
+pub(super) fn envelope(
+    message: &NewMessage,
+    controls: &Controls,
+    is_keyed: bool,
+    is_job: bool,
+    owner: Option<SenderId>,
+) -> Envelope {
     let header = Header {
         priority: controls.priority,
         unique_key: controls.unique.as_ref().map(|unique| unique.key.clone()),
@@ -260,6 +287,7 @@ pub(super) fn envelope(message: &NewMessage, controls: &Controls, is_keyed: bool
         is_keyed,
         is_job,
         dead_job: None,
+        owner,
     };
     let mut attributes = message.stored_attributes();
     attributes.extend(controls.reserved.iter().cloned().chain(header.to_attribute()));

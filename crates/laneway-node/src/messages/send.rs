@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
+use laneway_core::ids::CatalogVersion;
 use laneway_core::internal::controls::{Due, Flag};
-use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent};
+use laneway_core::internal::jobs::SenderId;
+use laneway_core::messages::{Idempotency, MessageReply, QueueType, Rejection, ResourceId, Sent, Settings};
 use laneway_raft::FeatureLevel;
 use laneway_replica::spans::Stage;
 use tokio::time::Instant;
 
 use super::idempotency::{hash64, idempotency, index_in_key, slot_of_key};
+use super::jobs::find::SeenIds;
 use super::jobs::request;
 use super::outgoing::{Accepted, Controls, Outgoing};
 use super::routed::{Routed, command, sizes};
@@ -50,27 +53,25 @@ impl Messages {
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SendResult>, Error>> {
         Box::pin(async move {
-            let too_long = self.fit_to_level(&mut batch).await?;
-            if key.and_then(index_in_key).is_some() {
-                // An older gateway would hash the key, and store a retry in another slot.
-                self.check_level_at(FeatureLevel::RELEASE_0_6, "an Idempotency-Key that names a slot")
-                    .await?;
+            let too_long = self.check_request(&mut batch, key).await?;
+            if batch.iter().any(|it| it.chosen_id().is_some()) {
+                let row = self.resolve(queue).await?;
+                Box::pin(self.mark_used_ids(&row, &mut batch, &mut SeenIds::new())).await?;
             }
             let messages = || batch.iter().map(|outgoing| &outgoing.message);
-            validate::batch("messages", batch.len())?;
-            let bytes: usize = messages()
-                .map(|message| validate::message_bytes(&message.body, &message.attributes))
-                .sum();
-            if bytes > BATCH_BYTES_MAX {
-                let text =
-                    format!("the messages have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
-                return Err(Error::new(ErrorCode::MessageTooLarge, text));
-            }
-            self.router.check_gateway_disk()?;
             let started = self.replicas.settings.spans.as_ref().map(|_| Instant::now());
-            let mut results = self
-                .on_queue(queue, |queue| self.send_to(queue, &batch, key))
-                .await?;
+            let send = |sender| {
+                let batch = &batch;
+                self.on_queue(queue, move |queue| self.send_to(queue, batch, key, sender))
+            };
+            let sender = self.key_holder(&batch, key).await?;
+            let mut results = match send(sender).await {
+                // The first attempt may have bound the key below feature level 10, without its sender.
+                Err(error) if error.code == ErrorCode::IdempotencyMismatch && sender.is_some() => {
+                    Box::pin(send(None)).await?
+                }
+                results => results?,
+            };
             for index in too_long {
                 if let Some(Err(error)) = results.get_mut(index) {
                     error.message += "; a delay above 900 seconds needs feature level 3: upgrade every node, then run laneway ctl cluster finalize";
@@ -91,6 +92,64 @@ impl Messages {
             }
             Ok(results)
         })
+    }
+
+    /// Whether a send would accept the message once a standard queue with the default limits exists. A caller
+    /// that creates the queue on first use asks this first, so that a refused send creates nothing.
+    #[doc(hidden)]
+    pub fn check_first_send<'a>(
+        &'a self,
+        outgoing: &'a Outgoing,
+        key: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let mut batch = [outgoing.clone()];
+            self.check_request(&mut batch, key).await?;
+            let future_queue = Queue {
+                id: ResourceId(0),
+                project: String::new(),
+                name: String::new(),
+                queue_type: QueueType::Standard,
+                settings: Settings::default(),
+                single_slot: false,
+                redrive: None,
+                created: WallTime(0),
+                updated: WallTime(0),
+                version: CatalogVersion(0),
+            };
+            self.check_outgoing(&future_queue, &batch[0])
+        })
+    }
+
+    /// The checks that need no queue. Returns what [`Self::fit_to_level`] does.
+    async fn check_request(&self, batch: &mut [Outgoing], key: Option<&str>) -> Result<Vec<usize>, Error> {
+        let too_long = self.fit_to_level(batch).await?;
+        if key.and_then(index_in_key).is_some() {
+            // An older gateway would hash the key, and store a retry in another slot.
+            self.check_level_at(FeatureLevel::RELEASE_0_6, "an Idempotency-Key that names a slot")
+                .await?;
+        }
+        validate::batch("messages", batch.len())?;
+        let size = |it: &Outgoing| validate::message_bytes(&it.message.body, &it.message.attributes);
+        let bytes: usize = batch.iter().map(size).sum();
+        if bytes > BATCH_BYTES_MAX {
+            let text =
+                format!("the messages have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
+            return Err(Error::new(ErrorCode::MessageTooLarge, text));
+        }
+        self.router.check_gateway_disk()?;
+        Ok(too_long)
+    }
+
+    /// The sender that an idempotency key is bound to, so that no other gets the ids of its jobs. A key that
+    /// names a slot is random, and needs none.
+    async fn key_holder(&self, batch: &[Outgoing], key: Option<&str>) -> Result<Option<SenderId>, Error> {
+        let job = batch.iter().find(|it| it.keep_seconds.is_some());
+        let sender = job.map(|it| it.sender).filter(|it| *it != SenderId::default());
+        let is_bound = sender.is_some()
+            && key.is_some_and(|key| index_in_key(key).is_none())
+            && self.router.has_level(FeatureLevel::RELEASE_0_10).await?;
+        Ok(sender.filter(|_| is_bound))
     }
 
     /// Checks that the feature level allows the batch. Below level 3 a delay works as it did in 0.2, and this
@@ -156,8 +215,9 @@ impl Messages {
         queue: Arc<Queue>,
         batch: &[Outgoing],
         key: Option<&str>,
+        key_holder: Option<SenderId>,
     ) -> Result<Vec<SendResult>, Error> {
-        let idempotency = hash_request(key, &queue, batch)?;
+        let idempotency = hash_request(key, &queue, batch)?.map(|given| held_by(given, key_holder));
         let mut queue = self.queue_for_send(queue, batch).await?;
         let mut results = vec![None; batch.len()];
         let mut failures = Vec::new();
@@ -324,6 +384,12 @@ fn hash_request(key: Option<&str>, queue: &Queue, batch: &[Outgoing]) -> Result<
     } else {
         idempotency(key, scope, &messages)
     }
+}
+
+/// Makes the sender part of the request, so that another sender's repeat of the key is a mismatch.
+fn held_by(given: Idempotency, sender: Option<SenderId>) -> Idempotency {
+    let content = sender.map_or(given.content, |sender| hash64(&(given.content, sender)));
+    Idempotency { content, ..given }
 }
 
 /// Copies one partition's reply into the results of its messages.

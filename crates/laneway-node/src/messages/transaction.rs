@@ -11,6 +11,7 @@ use laneway_core::messages::{Rejection, SendBatch, Sent};
 use laneway_core::reply::Pushed;
 use laneway_replica::spans::Stage;
 
+use super::jobs::find::SeenIds;
 use super::leader::Leader;
 use super::outgoing::{Accepted, Outgoing};
 use super::routed::{IdSource, Routed, batch, sizes};
@@ -122,6 +123,7 @@ impl Messages {
             indexes.push(index);
         }
         let mut plan = MessagePlan::default();
+        let mut seen = SeenIds::new();
         for (queue, indexes) in by_queue.into_values() {
             let (mut sends, mut messages) = (Vec::new(), Vec::new());
             for index in indexes {
@@ -140,6 +142,7 @@ impl Messages {
                 continue;
             }
             self.router.check_gateway_disk().map_err(MessageError::Failed)?;
+            let queue = Box::pin(self.mark_used_ids(&queue, &mut messages, &mut seen)).await?;
             let queue = self.queue_for_send(queue, &messages).await?;
             let mut errors = vec![None; sends.len()];
             let routed = self.route(table, &queue, &messages, None, rand::random(), &mut errors);

@@ -123,6 +123,7 @@ fn entries_and_source_of_a_packed_workflow_are_golden() {
         parks: false,
         steps: vec![step],
         group: Some("t".into()),
+        owner: None,
     };
     let workflow = Workflow {
         plan,

@@ -38,6 +38,7 @@ fn plan() -> Plan {
         timeout_seconds: 9,
         parks: true,
         group: None,
+        owner: None,
         steps: vec![
             step("a", &[], When::Succeeded),
             step("b", &[0], When::Failed),
@@ -262,6 +263,7 @@ fn spec() -> JobSpec {
         },
         is_truncated: true,
         log_gap: None,
+        owner: None,
         group: None,
     }
 }
@@ -333,6 +335,14 @@ fn tenants_of_jobs_and_workflows_are_golden() {
         },
     );
     let stored = golden("job-tenants-1.bin", &encode(&both));
+    assert_eq!(decode::<(JobSpec, Plan)>(&stored).unwrap(), both);
+}
+
+#[test]
+fn owners_of_jobs_and_workflows_are_golden() {
+    let owner = Some(SenderId(77.try_into().unwrap()));
+    let both = (JobSpec { owner, ..spec() }, Plan { owner, ..plan() });
+    let stored = golden("job-owners-1.bin", &encode(&both));
     assert_eq!(decode::<(JobSpec, Plan)>(&stored).unwrap(), both);
 }
 

@@ -1,14 +1,15 @@
 //! What feature level 5 adds to a job: its name, arguments, own retries and attempts.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 
 use serde::{Deserialize, Serialize};
 
 use super::{JobId, JobRetry, UNKNOWN_JOB};
 use crate::command::Block;
 use crate::ids::{Offset, QueueId};
+use crate::messages::controls::MovedKey;
 use crate::messages::stored_group::StoredSpec;
-use crate::messages::{Position, Receipt};
+use crate::messages::{Position, Receipt, Transfer};
 use crate::time::WallTime;
 
 /// Attempts that a record remembers.
@@ -82,6 +83,23 @@ pub struct RestoredJob {
     pub options: JobOptions,
 }
 
+/// Replays a job's dead letter with new arguments. The job loses its memos and progress, which came from the
+/// old ones. Needs feature level 10.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EditedReplay {
+    pub transfer: Transfer,
+    pub key: Option<MovedKey>,
+    /// The record's new frame of arguments, with its log.
+    pub arguments: Block,
+    pub is_truncated: bool,
+}
+
+impl EditedReplay {
+    pub fn position(&self) -> Position {
+        self.transfer.receipt.position
+    }
+}
+
 /// Replaces a running job's frame of arguments with one that also has its log. Needs feature level 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewLog {
@@ -106,6 +124,21 @@ pub struct JobSpec {
     pub group: Option<Box<str>>,
     /// Needs feature level 9.
     pub log_gap: Option<LogGap>,
+    /// The sender of a job with a unique key or a dedup id, whose id any sender can learn by repeating that
+    /// key. Needs feature level 10.
+    pub owner: Option<SenderId>,
+}
+
+/// A hash of the API key or JWT subject that sent a job or workflow.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SenderId(pub NonZeroU64);
+
+/// The default is no authenticated caller, such as a schedule.
+impl Default for SenderId {
+    fn default() -> Self {
+        Self(NonZeroU64::MIN)
+    }
 }
 
 /// Names the first delivery of a job whose log is incomplete.

@@ -200,6 +200,7 @@ pub(super) async fn admit(gateway: &Gateway, parts: &Parts, ops: &mut [MessageOp
         }
         if let MessageOpAction::Send(send) = &mut op.action {
             send.message.trace_parent = trace_parent;
+            send.sender = caller.sender_id();
             ids.extend(send.job.chosen_id);
         }
     }

@@ -98,19 +98,22 @@ impl Messages {
     /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats
     /// it.
     pub(in crate::messages) async fn enable_priorities(&self, queue: QueueId) {
+        self.enable(queue, Flag::Priorities).await;
+    }
+
+    /// Turns on a flag that a send calls for. A failure does not fail the send.
+    pub(in crate::messages) async fn enable(&self, queue: QueueId, flag: Flag) {
         // Each change of the queue makes the sends that are under way start again.
         let dispatcher = self.dispatcher(queue);
         let turn = timeout_at(self.router.leader_deadline(), dispatcher.enabling.lock()).await;
-        if turn.is_err()
-            || self.catalog(|catalog| catalog.queue(queue).is_none_or(|row| row.has(Flag::Priorities)))
-        {
+        if turn.is_err() || self.catalog(|catalog| catalog.queue(queue).is_none_or(|row| row.has(flag))) {
             return;
         }
         let mut patch = QueuePatch::default();
-        patch.set_flag(Flag::Priorities, true);
+        patch.set_flag(flag, true);
         let change = AdminAction::Change(queue, QueueAction::Update(patch));
         if let Err(error) = Box::pin(self.administer(None, change)).await {
-            tracing::debug!(%queue, %error, "priorities are not enabled yet");
+            tracing::debug!(%queue, ?flag, %error, "the queue's flag is not set yet");
         }
     }
 

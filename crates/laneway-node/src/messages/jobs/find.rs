@@ -1,5 +1,7 @@
 //! Finding a job by a chosen id in any slot, by its message, or by its unique key.
 
+mod repeats;
+
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::jobs::{EntryKind, JobId, JobRef, PackKey};
 use laneway_core::messages::Position;
@@ -7,13 +9,14 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
+pub(in crate::messages) use self::repeats::SeenIds;
 use super::errors::{failed, job_not_found};
 use super::records::Response;
 use crate::api::RequestError;
 use crate::messages::leader::Leader;
 use crate::messages::outgoing::name_in;
 use crate::messages::placement::{Keys, place, unique_hash};
-use crate::messages::{Messages, QueueRef, validate};
+use crate::messages::{Messages, QueueRef, WallTime, validate};
 use crate::routing::AtLeader;
 
 /// The job that a message or dead letter is.
@@ -87,23 +90,59 @@ impl AtLeader for FindChosen {
     type Answer = Option<JobId>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let partition = replicas.own_partition(group)?;
-        let Self(like) = self;
-        let found = partition.look_linear(move |running| {
-            let (tables, now) = (running.machine.messages(), running.now().wall);
-            let packs = || tables.packs_with_chosen(PackKey::id(like.0), now);
-            tables.job_in_any_slot(like, now).ok_or_else(packs)
-        });
-        let packs = match found.await? {
-            Ok(id) => return Ok(Some(id)),
-            Err(packs) => packs,
-        };
-        let leader = Leader::new(replicas, partition)?;
-        let found = leader.find_packed(packs, move |pack, _, entry| {
-            Some(like.in_slot(pack.slot)).filter(|id| entry.kind == EntryKind::Job && entry.id == id.0)
-        });
-        found.await
+        Ok(find_in_any_slot(replicas, group, vec![self.0]).await?.pop())
     }
+}
+
+/// Finds the jobs with these chosen ids, and when each was sent. Needs feature level 10.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FindAllChosen(Vec<JobId>);
+
+impl AtLeader for FindAllChosen {
+    const WRITES: bool = false;
+    type Answer = Vec<(JobId, WallTime)>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let mut found = Vec::new();
+        for id in find_in_any_slot(replicas, group, self.0).await? {
+            let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+            let status = leader.read_latest_job(id, false).await?;
+            found.extend(status.map(|status| (id, status.job.record.sent)));
+        }
+        Ok(found)
+    }
+}
+
+/// The partition's jobs whose ids differ from one of these only in the slot.
+async fn find_in_any_slot(
+    replicas: &Replicas,
+    group: PartitionId,
+    ids: Vec<JobId>,
+) -> Result<Vec<JobId>, RequestError> {
+    let partition = replicas.own_partition(group)?;
+    let places = partition.look_linear(move |running| {
+        let (tables, now) = (running.machine.messages(), running.now().wall);
+        let place = |like: JobId| {
+            let packs = || (like, tables.packs_with_chosen(PackKey::id(like.0), now));
+            tables.job_in_any_slot(like, now).ok_or_else(packs)
+        };
+        Vec::from_iter(ids.into_iter().map(place))
+    });
+    let places = places.await?;
+    let (leader, mut found) = (Leader::new(replicas, partition)?, Vec::new());
+    for place in places {
+        match place {
+            Ok(id) => found.push(id),
+            Err((like, packs)) => {
+                let packed = leader.find_packed(packs, move |pack, _, entry| {
+                    Some(like.in_slot(pack.slot))
+                        .filter(|id| entry.kind == EntryKind::Job && entry.id == id.0)
+                });
+                found.extend(packed.await?);
+            }
+        }
+    }
+    Ok(found)
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! Checks what a sender asks of a job, and takes the job's details from its message.
 
 use laneway_core::internal::controls::Flag;
-use laneway_core::internal::jobs::{JobOptions, JobSpec};
+use laneway_core::internal::jobs::{JobOptions, JobSpec, SenderId};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 
@@ -44,9 +44,15 @@ impl Described {
                 is_truncated: start.len() < body.len(),
                 group: group.map(Into::into),
                 log_gap: None,
+                owner: None,
             },
             arguments: seal(&marked)?.unwrap_or(marked),
         })
+    }
+
+    pub(crate) fn owned_by(mut self, owner: Option<SenderId>) -> Self {
+        self.spec.owner = owner;
+        self
     }
 
     pub(crate) fn write(&self, blob: &mut Vec<u8>) -> JobOptions {

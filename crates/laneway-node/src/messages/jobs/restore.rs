@@ -1,8 +1,9 @@
-//! A dead letter can outlast its job's record. It carries enough for a replay to make the record again.
+//! Below feature level 10, a dead letter can outlast its job's record. It carries enough for a replay to make
+//! the record again.
 
 use laneway_core::ids::QueueId;
 use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{JobId, JobRetry, RestoredJob};
+use laneway_core::internal::jobs::{JobId, JobRetry, KEEP_SECONDS_DEFAULT, RestoredJob};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use laneway_raft::FeatureLevel;
@@ -16,9 +17,6 @@ use crate::messages::leader::Leader;
 use crate::messages::outgoing::JobRequest;
 use crate::messages::{Stored, WallTime, is_sealed_body};
 use crate::routing::features::known_level;
-
-/// The libraries' default.
-const KEEP_SECONDS_ASSUMED: u32 = 86_400;
 
 impl DeadJob {
     fn of(tables: &MessageTables, queue: QueueId, position: Position, now: WallTime) -> Option<Box<Self>> {
@@ -78,7 +76,7 @@ impl<'a> Restoration<'a> {
         // A dead letter from before feature level 8 carries none, but most ids follow from the message.
         let assumed = || DeadJob {
             id: JobId::of(position.lane.slot(), queue, stored.id()),
-            keep_seconds: KEEP_SECONDS_ASSUMED,
+            keep_seconds: KEEP_SECONDS_DEFAULT,
             chosen_id: None,
             retry: JobRetry::default(),
         };
@@ -118,7 +116,7 @@ impl<'a> Restoration<'a> {
             sent: stored.sent(),
             seed: stored.envelope.id_seed,
             keep_seconds,
-            options: described.write(&mut self.blob),
+            options: described.owned_by(stored.header().owner).write(&mut self.blob),
         });
         Some(())
     }

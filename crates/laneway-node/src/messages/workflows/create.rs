@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use laneway_core::ids::{CatalogVersion, Slot};
 use laneway_core::internal::controls::{Due, Flag};
-use laneway_core::internal::jobs::{JobId, JobOptions, MEMBER_RECORD_BYTES};
+use laneway_core::internal::jobs::{JobId, JobOptions, MEMBER_RECORD_BYTES, SenderId};
 use laneway_core::internal::workflows::{
     NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId, WorkflowReply,
 };
@@ -42,6 +42,7 @@ pub struct WorkflowRequest {
     /// The tenant of all its jobs. By default it is the group of those that have one. Needs feature level 8.
     pub group: Option<String>,
     pub steps: Vec<StepRequest>,
+    pub sender: SenderId,
 }
 
 #[derive(Clone, Debug)]
@@ -102,13 +103,16 @@ impl Messages {
     ) -> Response<'a, (WorkflowStatus, bool)> {
         Box::pin(async move {
             new.share_tenant().map_err(failed)?;
-            let plan = plan(project, &new).map_err(failed)?;
+            let mut plan = plan(project, &new).map_err(failed)?;
             self.require_records().await?;
             let named = match (&new.key, &new.group) {
                 (Some(key), None) => Some(hash128(&("workflow", project, key))),
                 (Some(key), Some(group)) => Some(hash128(&("tenant's workflow", project, group, key))),
                 (None, _) => idempotency_key.map(|key| hash128(&("workflow request", project, key))),
             };
+            if named.is_some() && self.router.has_level(FeatureLevel::RELEASE_0_10).await? {
+                plan.owner = Some(new.sender);
+            }
             let id = WorkflowId(named.unwrap_or_else(rand::random));
             let id = self.tenants_slot(&new).await?.map_or(id, |slot| id.in_slot(slot));
             let mut jobs = Vec::new();
@@ -140,6 +144,16 @@ impl Messages {
                 }
             }
             let status = self.read_workflow(project, id).await.map_err(done_but_unread)?;
+            // Without a key, the id is all that a sender needs to read the workflow.
+            if new.key.is_none()
+                && status
+                    .workflow
+                    .plan
+                    .owner
+                    .is_some_and(|owner| owner != new.sender)
+            {
+                return Err(failed(Rejection::IdempotencyMismatch.into()));
+            }
             Ok((status, duplicate))
         })
     }
@@ -310,7 +324,7 @@ impl Messages {
                 .seal_body(&queue.name, &message.body, queue.is_encrypted());
             let sealed = sealed.map_err(|error| placed.naming(&error.into()))?;
             let is_keyed = message.tenant.is_some() && queue.takes_groups();
-            let mut envelope = envelope(message, controls, is_keyed, true);
+            let mut envelope = envelope(message, controls, is_keyed, true, None);
             envelope.id_seed = rand::random();
             new.push(NewJob {
                 step: placed.step,
@@ -377,6 +391,7 @@ fn plan(project: &str, new: &WorkflowRequest) -> Result<Plan, Error> {
         timeout_seconds: new.timeout_seconds.unwrap_or(7 * DAY_SECONDS),
         parks: new.parks,
         group: new.group.as_deref().map(Into::into),
+        owner: None,
         steps: steps.collect::<Result<_, _>>()?,
     };
     match (0..=u8::MAX)

@@ -48,6 +48,7 @@ fn job(number: u32) -> Outgoing {
             chosen_id: number.is_multiple_of(10).then(|| chosen(number)),
             ..JobRequest::default()
         },
+        ..Outgoing::default()
     }
 }
 

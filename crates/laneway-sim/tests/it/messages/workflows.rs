@@ -106,6 +106,7 @@ impl Generator {
             parks: self.rng.random(),
             // A tenant that sends also use.
             group: self.rng.random_ratio(1, 2).then(|| slot.0.to_string().into()),
+            owner: slot.0.is_multiple_of(2).then(Default::default),
             steps,
         }
     }
@@ -257,6 +258,7 @@ impl Generator {
             ..JobSpec::default()
         };
         spec.retry.backoff = self.pick(&[None, Some(RetryPolicy::default())]);
+        spec.owner = spec.retry.backoff.map(|_| Default::default());
         JobOptions {
             spec,
             arguments: Block::default(),

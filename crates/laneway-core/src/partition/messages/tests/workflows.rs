@@ -40,6 +40,7 @@ fn plan(steps: &[(&[u8], When)]) -> Plan {
         timeout_seconds: 10_000_000,
         parks: false,
         group: None,
+        owner: None,
         steps: steps.collect(),
     }
 }

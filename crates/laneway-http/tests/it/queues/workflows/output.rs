@@ -1,5 +1,7 @@
 //! The output, the memos and the events of jobs.
 
+mod access;
+mod ids;
 mod packs;
 
 use std::time::Duration;

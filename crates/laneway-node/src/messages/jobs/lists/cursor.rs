@@ -1,6 +1,7 @@
 //! The id of an event. It says all that its reader has been told, so any node can go on from it.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::str::FromStr;
 
 use laneway_core::ids::{LaneId, ParseIdError};
@@ -23,6 +24,8 @@ pub struct EventId {
     /// A hash of the progress that was told last, or 0.
     pub(super) progress: u32,
     pub(super) has_ended: bool,
+    /// A hash of the job. Ids from below feature level 10 have none, because older nodes would refuse it.
+    pub(super) job: Option<NonZeroU32>,
 }
 
 impl fmt::Display for EventId {
@@ -43,7 +46,8 @@ impl fmt::Display for EventId {
         write!(
             f,
             "{started:x}-{attempt:x}-{base:x}-{place:x}-{repeated:x}-{lines:x}-{progress:x}-{ended}"
-        )
+        )?;
+        self.job.map_or(Ok(()), |job| write!(f, "-{job:x}"))
     }
 }
 
@@ -51,7 +55,7 @@ impl FromStr for EventId {
     type Err = ParseIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        let parts = text.splitn(8, '-').map(|part| u64::from_str_radix(part, 16).ok());
+        let parts = text.splitn(9, '-').map(|part| u64::from_str_radix(part, 16).ok());
         let parts: Vec<_> = parts.collect::<Option<_>>().ok_or(ParseIdError)?;
         let [
             started,
@@ -62,11 +66,15 @@ impl FromStr for EventId {
             lines,
             progress,
             ended @ (0 | 1),
+            ref job @ ..,
         ] = parts[..]
         else {
             return Err(ParseIdError);
         };
         let short = |number: u64| u32::try_from(number).map_err(|_| ParseIdError);
+        let job = job
+            .first()
+            .map(|job| NonZeroU32::new(short(*job)?).ok_or(ParseIdError));
         Ok(Self {
             run: Run {
                 started: WallTime(started),
@@ -78,6 +86,7 @@ impl FromStr for EventId {
             lines,
             progress: short(progress)?,
             has_ended: ended == 1,
+            job: job.transpose()?,
         })
     }
 }
@@ -88,13 +97,15 @@ mod tests {
 
     #[test]
     fn id_survives_as_text_and_others_are_refused() {
-        let text = "64a-2-400000001-1f-3-7-abc-1";
-        assert_eq!(text.parse::<EventId>().unwrap().to_string(), text);
+        for text in ["64a-2-400000001-1f-3-7-abc-1", "64a-2-400000001-1f-3-7-abc-1-9e"] {
+            assert_eq!(text.parse::<EventId>().unwrap().to_string(), text);
+        }
         for wrong in [
             "",
             "7",
             "0-0-0-0-0-0-0-2",
             "0-0-0-0-0-0-0-0-0",
+            "0-0-0-0-0-0-0-0-1-1",
             "0-0-0-100000000-0-0-0-0",
         ] {
             assert_eq!(wrong.parse::<EventId>(), Err(ParseIdError), "{wrong}");

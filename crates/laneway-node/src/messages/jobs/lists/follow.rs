@@ -5,11 +5,13 @@
 //! `start` and `end` follow all output of the earlier runs.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobId, ListKind};
+use laneway_core::internal::jobs::{JobId, ListKind, SenderId};
+use laneway_raft::FeatureLevel;
 use laneway_replica::partition::ends::{EndWatch, change_id};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,9 +20,10 @@ use super::cursor::EventId;
 use super::read::{Page, ReadList, Whose};
 use super::{Entry, Run, Span};
 use crate::api::RequestError;
-use crate::messages::jobs::errors::job_not_found;
+use crate::messages::idempotency::hash64;
+use crate::messages::jobs::errors::{failed, job_not_found};
 use crate::messages::jobs::records::{JobStatus, Response};
-use crate::messages::{Messages, WallTime};
+use crate::messages::{Error, Messages, WallTime};
 
 const PAGE_BYTES: u64 = 16 << 10;
 
@@ -68,6 +71,11 @@ impl Messages {
     pub fn follow(&self, status: JobStatus, after: EventId) -> Response<'_, Option<Follower<'_>>> {
         Box::pin(async move {
             self.require_lists().await?;
+            let job = job_hash(&status);
+            if after.job.is_some_and(|other| other != job) {
+                return Err(failed(Error::invalid("the event id belongs to another job")));
+            }
+            let names_job = self.router.has_level(FeatureLevel::RELEASE_0_10).await?;
             let is_over = after.has_ended
                 && status.job.record.end.is_some()
                 && runs(&status).all(|run| run <= after.run);
@@ -76,6 +84,7 @@ impl Messages {
                 id: status.job.id,
                 told: EventId {
                     has_ended: false,
+                    job: names_job.then_some(job),
                     ..after
                 },
                 events: Vec::new(),
@@ -87,6 +96,16 @@ impl Messages {
             }))
         })
     }
+}
+
+/// The message tells the job from a later one with the same chosen id.
+fn job_hash(status: &JobStatus) -> NonZeroU32 {
+    let hash = hash64(&(status.job.id, status.job.record.message));
+    NonZeroU32::MIN | u32::try_from(hash >> 32).expect("the upper half fits")
+}
+
+fn owner(status: &JobStatus) -> Option<SenderId> {
+    status.job.record.spec()?.owner
 }
 
 fn runs(status: &JobStatus) -> impl Iterator<Item = Run> {
@@ -127,6 +146,8 @@ impl Follower<'_> {
         let is_signalled = self.expect_signal().await;
         let page = self.read([self.told.place, u32::MAX]).await?;
         if page.base.is_some() && page.base != self.told.base {
+            // These lists may be those of a job that has taken this one's place.
+            self.read_status().await?;
             (self.told.base, self.told.place, self.told.repeated) = (page.base, page.from, 0);
         }
         for (_, run, entry) in page.entries {
@@ -146,13 +167,7 @@ impl Follower<'_> {
         self.tell_progress();
         if self.version != Some(page.version) {
             self.version = Some(page.version);
-            let (project, stop) = (&self.status.job.record.project, Box::pin(std::future::pending()));
-            let status = self.messages.job(project, self.id, 0, stop).await?;
-            // A later job has the id, and the reader may lack the permission for its queue.
-            if status.job.record.queue != self.status.job.record.queue {
-                return Err(job_not_found());
-            }
-            self.status = status;
+            self.status = self.read_status().await?;
         } else if self.status.job.record.end.is_some() {
             self.told.has_ended = true;
             self.tell(JobEvent::End(Box::new(self.status.clone())));
@@ -160,6 +175,17 @@ impl Follower<'_> {
             self.pause = if is_signalled { PAUSE_MAX } else { POLL_PAUSE };
         }
         Ok(())
+    }
+
+    /// Fails if a later job or another sender's replacement has the id, which the reader may not see.
+    async fn read_status(&self) -> Result<JobStatus, RequestError> {
+        let (project, stop) = (&self.status.job.record.project, Box::pin(std::future::pending()));
+        let status = self.messages.job(project, self.id, 0, stop).await?;
+        let identity = |it: &JobStatus| (it.job.record.queue, it.job.record.message, owner(it));
+        if identity(&status) != identity(&self.status) {
+            return Err(job_not_found());
+        }
+        Ok(status)
     }
 
     async fn read_repeat(&mut self, mut spans: VecDeque<Span>) -> Result<(), RequestError> {

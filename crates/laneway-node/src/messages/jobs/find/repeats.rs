@@ -1,0 +1,76 @@
+//! Recognizes a chosen id that a job in another slot has.
+//!
+//! A slot sees only the repeats that are sent to it, and a job with a group is in its group's slot. So the
+//! gateway asks every partition before it sends. A project that never combines the two skips that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use laneway_core::ids::QueueId;
+use laneway_core::internal::controls::Flag;
+use laneway_core::internal::jobs::{JobId, JobRef};
+use laneway_raft::FeatureLevel;
+
+use super::FindAllChosen;
+use crate::messages::outgoing::Outgoing;
+use crate::messages::{Error, Messages, Queue, QueueRef};
+
+/// The chosen ids of one request, with the queue and group of those that have a group.
+pub(in crate::messages) type SeenIds = BTreeMap<u128, Option<(QueueId, String)>>;
+
+impl Messages {
+    /// Sets [`Outgoing::first_sent`], which makes a send a duplicate in any slot. Returns the queue's
+    /// settings, which this may have changed.
+    pub(in crate::messages) async fn mark_used_ids(
+        &self,
+        queue: &Arc<Queue>,
+        batch: &mut [Outgoing],
+        seen: &mut SeenIds,
+    ) -> Result<Arc<Queue>, Error> {
+        let (mut ids, mut has_group) = (Vec::new(), false);
+        for outgoing in &*batch {
+            let Some(chosen) = outgoing.chosen_id() else {
+                continue;
+            };
+            let group = outgoing
+                .message
+                .group_id
+                .as_ref()
+                .or(outgoing.message.tenant.as_ref());
+            let place = group.map(|group| (queue.queue_id(), group.clone()));
+            if *seen.entry(chosen).or_insert_with(|| place.clone()) != place {
+                return Err(Error::invalid(format!(
+                    "the request has the jobId {} twice, with different groups or queues",
+                    JobRef::Chosen(chosen)
+                )));
+            }
+            ids.push(JobId::of_chosen(&queue.project, chosen));
+            has_group |= group.is_some();
+        }
+        if ids.is_empty()
+            || !(has_group || self.has_grouped_ids(&queue.project))
+            || !self.router.has_level(FeatureLevel::RELEASE_0_10).await?
+        {
+            return Ok(Arc::clone(queue));
+        }
+        if has_group && !queue.has(Flag::GroupedChosenIds) {
+            self.enable(queue.queue_id(), Flag::GroupedChosenIds).await;
+        }
+        let found = self.router.ask_all(FindAllChosen(ids)).await?;
+        for (id, sent) in found.into_iter().flatten() {
+            let has_id = |chosen| JobId::of_chosen(&queue.project, chosen).in_slot(id.slot()) == id;
+            for outgoing in batch.iter_mut().filter(|it| it.chosen_id().is_some_and(has_id)) {
+                outgoing.first_sent = Some(sent);
+            }
+        }
+        self.find(&QueueRef::from(&**queue))
+    }
+
+    fn has_grouped_ids(&self, project: &str) -> bool {
+        self.catalog(|catalog| {
+            catalog
+                .queues()
+                .any(|queue| queue.project == project && queue.has(Flag::GroupedChosenIds))
+        })
+    }
+}
