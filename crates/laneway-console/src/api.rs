@@ -89,18 +89,22 @@ fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
         return Err(failure(status, message.unwrap_or("the request failed")));
     }
     serde_json::from_slice(&body)
-        .and_then(convert)
+        .and_then(|raw| convert(raw, DEPTH_MAX))
         .map_err(|error| failure(500, &error.to_string()))
 }
 
+/// Deeper than any response's own structure. It bounds the recursion into a user's value in any other field.
+const DEPTH_MAX: usize = 32;
+
 /// Payloads, KV values, topic filters and the results and progress of jobs stay JSON text, because parsing
-/// would round their numbers and reject deep nesting.
-fn convert(raw: &RawValue) -> serde_json::Result<Value> {
+/// would round their numbers and reject deep nesting. So does whatever lies more than `levels` deep.
+fn convert(raw: &RawValue, levels: usize) -> serde_json::Result<Value> {
     let text = raw.get();
     match text.as_bytes().first() {
+        Some(b'[' | b'{') if levels == 0 => Ok(text.into()),
         Some(b'[') => serde_json::from_str::<Vec<&RawValue>>(text)?
             .into_iter()
-            .map(convert)
+            .map(|item| convert(item, levels - 1))
             .collect(),
         Some(b'{') => {
             let mut fields = Vec::new();
@@ -119,7 +123,7 @@ fn convert(raw: &RawValue) -> serde_json::Result<Value> {
                     if is_payload {
                         raw.get().into()
                     } else {
-                        convert(raw)?
+                        convert(raw, levels - 1)?
                     },
                 ));
             }
@@ -145,6 +149,13 @@ mod tests {
         api.get(r#"{"missingPartitions":["10","catalog"]}"#).unwrap();
         api.get(r#"{"missingPartitions":["2","10"]}"#).unwrap();
         assert_eq!(api.missing_partitions(), ["2", "10", "catalog"]);
+    }
+
+    #[test]
+    fn deep_value_in_any_field_does_not_overflow_the_stack() {
+        let body = format!(r#"{{"a":1,"b":{}{}}}"#, "[".repeat(20_000), "]".repeat(20_000)).into();
+        let value = read(Some(ApiResponse { status: 200, body })).unwrap();
+        assert_eq!(value.get_attr("a").unwrap(), Value::from(1));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use laneway_topics::internal::{FilterIndex, FilterPolicy, Scope, Subject};
 use crate::repair;
 
 /// Every parser under test.
-pub static TARGETS: [Target; 11] = [
+pub static TARGETS: [Target; 12] = [
     Target {
         name: "archive",
         parse: laneway_archive::fuzz,
@@ -81,6 +81,12 @@ pub static TARGETS: [Target; 11] = [
     Target {
         name: "filter",
         parse: filter,
+        repair: None,
+        golden: &[],
+    },
+    Target {
+        name: "json",
+        parse: laneway_node::bounded_json::fuzz,
         repair: None,
         golden: &[],
     },

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use laneway_node::bounded_json;
 use laneway_wire::Object;
 use laneway_wire::input::{NOT_SUPPORTED, with_item_limit};
 use laneway_wire::limits::ITEMS_MAX;
@@ -122,6 +123,7 @@ pub(crate) fn parse_limited<'a, T: Deserialize<'a>>(
             )));
         }
     };
+    bounded_json::check_request(text).map_err(|error| ApiError::bad_body(format!("bad body: {error}")))?;
     let room = ITEMS_WITH_ROOM.get().unwrap_or(0);
     let Some(parsed) = with_item_limit(items_max.min(room), || serde_json::from_str(text)) else {
         if room < items_max {

@@ -8,6 +8,7 @@ mod dispatch;
 mod essential;
 mod failover;
 pub(crate) mod guard;
+mod head;
 mod heartbeat;
 pub(crate) mod listener;
 mod metered;

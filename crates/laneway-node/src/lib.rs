@@ -32,6 +32,8 @@ mod api;
 #[doc(hidden)]
 pub mod background;
 pub mod backup;
+#[doc(hidden)]
+pub mod bounded_json;
 pub mod budget;
 mod cluster;
 pub mod controls;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use laneway_node::bounded_json;
 use serde_json::Value;
 
 use crate::topics::Topics;
@@ -43,7 +44,7 @@ pub fn is_content_type(text: &str) -> bool {
 }
 
 fn content_type(metadata: &BTreeMap<String, String>, pointer: &str) -> Option<String> {
-    let policy: Value = serde_json::from_str(metadata.get(DELIVERY_POLICY)?).ok()?;
+    let policy: Value = bounded_json::parse(metadata.get(DELIVERY_POLICY)?.as_bytes()).ok()?;
     let text = policy.pointer(pointer)?.get("headerContentType")?.as_str()?;
     // Release 0.3 stored any value.
     is_content_type(text).then(|| text.to_owned())

@@ -6,6 +6,7 @@ mod subject;
 #[cfg(test)]
 mod tests;
 
+use laneway_node::bounded_json;
 use serde_json::{Map, Value};
 
 use self::condition::Condition;
@@ -62,7 +63,7 @@ impl FilterPolicy {
                 "a filter policy can have at most {POLICY_BYTES_MAX} bytes"
             ));
         }
-        let policy = serde_json::from_str(text);
+        let policy = bounded_json::parse(text.as_bytes());
         let policy = policy.map_err(|error| format!("the filter policy is not JSON: {error}"))?;
         let Value::Object(members) = policy else {
             return Err("a filter policy must be a JSON object".into());

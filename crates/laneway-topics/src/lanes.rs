@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use laneway_node::internal::Annotations;
 use laneway_node::messages::{Attribute, DEFAULT_PROJECT, Error, ErrorCode};
-use laneway_node::{FeatureLevel, PushItem};
-use serde::de::IgnoredAny;
+use laneway_node::{FeatureLevel, PushItem, bounded_json};
 
 use crate::envelope::attribute_text;
 use crate::error::Error as TopicError;
@@ -95,7 +94,7 @@ fn item(
 
 /// A lane holds JSON, so any other text becomes a JSON string.
 fn payload(body: &Bytes) -> Bytes {
-    if serde_json::from_slice::<IgnoredAny>(body).is_ok() {
+    if bounded_json::parse_payload(body).is_ok() {
         return body.slice_ref(body.trim_ascii());
     }
     let text = String::from_utf8_lossy(body);

@@ -94,7 +94,8 @@ impl AuthSettings {
         struct File {
             auth: AuthSettings,
         }
-        let File { mut auth } = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+        let File { mut auth } =
+            laneway_node::bounded_json::parse(text.trim_start_matches('\u{feff}').as_bytes())?;
         for entry in &mut auth.tokens {
             if entry.token.is_empty() {
                 return Err(serde::de::Error::missing_field("token"));
@@ -222,6 +223,11 @@ impl AuthSettings {
             realm: String,
             role: Role,
             exp: Option<f64>,
+        }
+        // The library parses the header before it checks the signature.
+        const HEADER_BYTES_MAX: usize = 1 << 10;
+        if token.find('.')? > HEADER_BYTES_MAX {
+            return None;
         }
         let mut rules = Validation::new(Algorithm::HS256);
         rules.required_spec_claims.clear();

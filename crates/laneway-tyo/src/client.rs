@@ -284,7 +284,8 @@ impl Client {
         // Engine.IO 3 clients listen without the producer's name, and know no chunks.
         let is_legacy = self.socket.protocol() == ProtocolVersion::V4;
         if is_legacy
-            && let Ok(event) = Fields::parse(envelope.get()).and_then(|fields| fields.required(&["event"]))
+            && let Ok(event) =
+                Fields::parse_stored(envelope.get()).and_then(|fields| fields.required(&["event"]))
         {
             let event = format!("CONSUME-{event}");
             if !events.contains(&event) {

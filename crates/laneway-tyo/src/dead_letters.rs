@@ -68,7 +68,7 @@ impl Broker {
                 event: subscription.key(),
                 consumer: subscription.consumer_id.clone(),
                 message: record.envelope.clone(),
-                producer: Fields::parse(record.envelope.get())?.required(&["from"])?,
+                producer: Fields::parse_stored(record.envelope.get())?.required(&["from"])?,
                 created_at: iso_time(record.created_ms),
                 expires_at: record
                     .ttl_ms

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use laneway_node::bounded_json;
 use serde::de::{DeserializeOwned, MapAccess, Visitor};
 use serde::{Deserializer, Serialize};
 use serde_json::value::RawValue;
@@ -17,6 +18,10 @@ pub(crate) type Json = Box<RawValue>;
 
 pub(crate) fn to_json(value: &impl Serialize) -> Json {
     serde_json::value::to_raw_value(value).expect("all maps have string keys")
+}
+
+pub(crate) fn check_bounds(text: &str) -> Result<()> {
+    bounded_json::check_request(text).map_err(|error| Error::invalid(format!("Invalid payload: {error}")))
 }
 
 /// Getters take a field's aliases and treat null as absent.
@@ -44,7 +49,14 @@ impl Fields {
     /// Accepts an object, or a string that holds one.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let inner = serde_json::from_str::<String>(text);
-        let mut json = serde_json::Deserializer::from_str(inner.as_deref().unwrap_or(text));
+        let text = inner.as_deref().unwrap_or(text);
+        check_bounds(text)?;
+        Self::parse_stored(text)
+    }
+
+    /// Skips the bounds on input, which must not hold up a message that was accepted.
+    pub(crate) fn parse_stored(text: &str) -> Result<Self> {
+        let mut json = serde_json::Deserializer::from_str(text);
         let mut fields = Self::default();
         match json.deserialize_map(&mut fields).and_then(|()| json.end()) {
             _ if fields.0.len() > FIELDS_MAX => Err(Error::new(
@@ -64,9 +76,13 @@ impl Fields {
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, keys: &[&str], expected: &str) -> Result<Option<T>> {
-        self.raw(keys)
-            .map(|value| serde_json::from_str(value.get()))
-            .transpose()
+        let Some(text) = self.raw(keys).map(RawValue::get) else {
+            return Ok(None);
+        };
+        bounded_json::check(text.as_bytes())
+            .map_err(|error| Error::invalid(format!("Invalid {}: {error}", keys[0])))?;
+        serde_json::from_str(text)
+            .map(Some)
             .map_err(|_| Error::invalid(format!("{} must be {expected}", keys[0])))
     }
 
@@ -76,6 +92,10 @@ impl Fields {
                 "{} exceeds {NAME_BYTES_MAX} bytes",
                 keys[0]
             ))),
+            // Names become keys in the statistics.
+            Some(name) if bounded_json::is_reserved(&name) => {
+                Err(Error::invalid(format!("{} is a reserved name", keys[0])))
+            }
             name => Ok(name.filter(|name| !name.is_empty())),
         }
     }

@@ -68,12 +68,13 @@ impl RealmFormat for Format {
     fn edit(&self, body: &[u8], payload: &[u8]) -> Result<Bytes, String> {
         let unreadable = |_| "the dead letter cannot be read".to_owned();
         let mut letter: DeadLetter = decode(body).map_err(unreadable)?;
-        let mut envelope = Fields::parse(letter.entry.message.get()).map_err(unreadable)?;
+        let mut envelope = Fields::parse_stored(letter.entry.message.get()).map_err(unreadable)?;
         if envelope.raw(&["enc"]).is_some() {
             return Err("the producer encrypted this message, so its payload cannot be edited".to_owned());
         }
-        let message =
-            serde_json::from_slice(payload).map_err(|error| format!("payload must be JSON: {error}"))?;
+        let message = laneway_node::bounded_json::parse_payload(payload)
+            .map(ToOwned::to_owned)
+            .map_err(|error| format!("payload must be JSON: {error}"))?;
         envelope.0.insert("message".to_owned(), message);
         letter.entry.message = to_json(&envelope.0);
         if letter.entry.message.get().len() > MESSAGE_BYTES_MAX {

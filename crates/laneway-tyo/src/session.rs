@@ -28,7 +28,7 @@ use crate::client::{Client, SMALL_BYTES};
 use crate::delivery::{Command, ack_not_found, respond_to_ack};
 use crate::directory::Address;
 use crate::error::{ANONYMOUS_REJECTED, DUPLICATE_CONSUMER, Error, Result};
-use crate::fields::{Fields, to_json};
+use crate::fields::{Fields, check_bounds, to_json};
 use crate::ids::{iso_time, now_ms};
 
 /// The limit on every payload but a message.
@@ -74,6 +74,7 @@ impl Event {
     /// Splits a packet into its name and its payload.
     fn parse(packet: Option<&str>) -> Result<(String, &RawValue)> {
         let packet = packet.ok_or_else(|| Error::invalid("Binary attachments are not supported"))?;
+        check_bounds(packet)?;
         let (name, payload): (String, &RawValue) = serde_json::from_str(packet)
             .or_else(|_| serde_json::from_str(packet).map(|(name,)| (name, RawValue::NULL)))
             .map_err(|_| Error::invalid("An event takes one JSON argument"))?;

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::repo::{self, cargo};
 
 /// The names in `laneway_fuzz::TARGETS`, repeated so that xtask need not link the broker.
-const TARGETS: [&str; 11] = [
+const TARGETS: [&str; 12] = [
     "http-bodies",
     "wal",
     "checkpoint",
@@ -21,6 +21,7 @@ const TARGETS: [&str; 11] = [
     "config",
     "peer",
     "filter",
+    "json",
 ];
 
 const PROFILE: &str = "sim";

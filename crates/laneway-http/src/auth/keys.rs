@@ -11,7 +11,9 @@ use jsonwebtoken::Algorithm::{
 };
 use jsonwebtoken::DecodingKey;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse};
+use laneway_node::bounded_json;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 /// Shortest HMAC secret (RFC 7518 section 3.2).
@@ -106,7 +108,9 @@ pub(super) fn parse_file(text: &str) -> Result<Vec<Key>, KeyFileError> {
 
 /// Returns `None` if the text resembles no public format.
 fn parse_public(text: &str) -> Option<Result<Vec<Key>, KeyFileError>> {
-    let is_json = matches!(serde_json::from_str(text), Ok(Value::Object(_) | Value::Array(_)));
+    // JSON beyond the bounds must not pass for a secret, so this builds no tree.
+    let is_json =
+        text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
     if is_json || text.contains("\"kty") || text.contains("\"keys\"") {
         return Some(parse_jwks(text));
     }
@@ -134,7 +138,7 @@ fn parse_public(text: &str) -> Option<Result<Vec<Key>, KeyFileError>> {
 
 /// Parses a JWKS, a list of JWKs or one JWK. Unsupported keys are skipped.
 pub(super) fn parse_jwks(text: &str) -> Result<Vec<Key>, KeyFileError> {
-    let json: Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).unwrap_or_default();
+    let json: Value = bounded_json::parse(text.trim_start_matches('\u{feff}').as_bytes()).unwrap_or_default();
     let keys: Vec<Key> = match json.get("keys").unwrap_or(&json) {
         Value::Array(keys) => keys.iter().filter_map(parse_jwk).collect(),
         key => parse_jwk(key).into_iter().collect(),

@@ -19,8 +19,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, header};
 use bytes::{Buf, Bytes};
 use laneway_core::ids::UuidText;
-use laneway_node::PushItem;
-use serde_json::value::RawValue;
+use laneway_node::{PushItem, bounded_json};
 
 use super::push::Lanes;
 use crate::error::ApiError;
@@ -183,7 +182,7 @@ impl<'a> Groups<'a> {
         id: &Bytes,
         payload: &Bytes,
     ) -> Result<(), ApiError> {
-        let json: &RawValue = serde_json::from_slice(payload)
+        let json = bounded_json::parse_payload(payload)
             .map_err(|error| ApiError::bad_body(format!("{} is not valid JSON: {error}", place())))?;
         let (queue, lane) = (text(queue), text(lane));
         let item = self

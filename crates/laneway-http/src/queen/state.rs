@@ -13,8 +13,8 @@ pub(crate) mod timers;
 
 use bytes::Bytes;
 use laneway_core::internal::state::{Action, Key, Operation, Value};
-use laneway_node::TransactRequest;
 use laneway_node::internal::state::{Aborted, Committed, Fetch, Found, Listing, StateOp, StateRequest};
+use laneway_node::{TransactRequest, bounded_json};
 use laneway_wire::input::with_item_limit;
 use laneway_wire::state::{Json, Operations, PAGE_DEFAULT, PAGE_MAX, Page, TTL_SECONDS_MAX};
 use serde::Deserialize;
@@ -53,11 +53,13 @@ impl Api {
         struct Bare<'a>(#[serde(borrow, deserialize_with = "laneway_wire::input::list")] Vec<&'a RawValue>);
 
         if body.trim_ascii_start().starts_with(b"[") {
+            let bad_body =
+                |error: serde_json::Error| self.invalid(self.bad_body, format!("bad body: {error}"));
+            // The parser reports text that is not UTF-8.
+            bounded_json::check_request(str::from_utf8(body).unwrap_or_default()).map_err(bad_body)?;
             let parsed =
                 with_item_limit(max, || serde_json::from_slice(body)).ok_or_else(|| self.over(max))?;
-            return parsed
-                .map(|Bare(all)| all)
-                .map_err(|error| self.invalid(self.bad_body, format!("bad body: {error}")));
+            return parsed.map(|Bare(all)| all).map_err(bad_body);
         }
         match json::parse_limited(body, max, ApiError::too_many_items) {
             Ok(Operations { operations }) => Ok(operations),

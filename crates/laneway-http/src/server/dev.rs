@@ -21,9 +21,9 @@ use laneway_wire::queues::{Deliveries, IDEMPOTENCY_KEY_HEADER};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::dispatch;
 use super::guard::Permission;
 use super::router::Route;
+use super::{dispatch, head};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::sqs::Protocol;
@@ -57,7 +57,8 @@ static ROUTES: LazyLock<[Route; 3]> = LazyLock::new(|| {
 
 /// Stands in for [`dispatch::respond`], which is all that it calls under `laneway serve`.
 pub(super) fn respond(gateway: Gateway, request: Request) -> impl Future<Output = Response> + Send {
-    if gateway.node.dev().is_none() {
+    // The dispatcher refuses a head that is too large.
+    if gateway.node.dev().is_none() || head::check(request.headers()).is_err() {
         dispatch::respond(gateway, request).left_future()
     } else {
         Box::pin(respond_in_dev(gateway, request)).right_future()

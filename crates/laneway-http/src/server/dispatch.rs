@@ -19,7 +19,7 @@ use tracing::{Instrument, debug_span};
 
 use super::audit::{self, Audited};
 use super::router::{self, Route, UNROUTED_LABEL};
-use super::{charged, console, essential, failover, guard};
+use super::{charged, console, essential, failover, guard, head};
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
@@ -29,6 +29,11 @@ use crate::sqs::service::Service;
 use crate::{aws, sqs, warning};
 
 pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
+    if let Err(error) = head::check(request.headers()) {
+        let started = Instant::now();
+        let response = reject(error, request).await;
+        return record(&gateway, UNROUTED_LABEL, started, response);
+    }
     let cors = Cors::of(&request, &gateway.config.allowed_origins);
     if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
         return preflight;

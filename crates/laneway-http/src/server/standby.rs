@@ -27,6 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use super::dispatch::error_response;
 use super::guard::{bearer_token, is_local, is_local_peer};
+use super::head;
 use crate::admin::health;
 use crate::browser::{self, Cors};
 use crate::config::HttpConfig;
@@ -117,6 +118,9 @@ impl Site {
     }
 
     async fn respond(&self, request: Request, is_local: bool) -> Response {
+        if let Err(error) = head::check(request.headers()) {
+            return error.into_response();
+        }
         let cors = Cors::of(&request, &self.config.allowed_origins);
         if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
             return preflight;

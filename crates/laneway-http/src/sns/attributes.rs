@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use laneway_node::bounded_json;
 use laneway_topics::internal::{
     RetryPolicy, SubscriptionSettings, TopicDetails, TopicSettings, is_content_type,
 };
@@ -282,7 +283,7 @@ fn describe_delivery(retry: Option<RetryPolicy>, given: Option<&str>) -> Option<
             "maxDelayTarget": retry.delay_seconds_max,
         });
     }
-    let given = given.and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let given = given.and_then(|text| bounded_json::parse::<Value>(text.as_bytes()).ok());
     if let Some(request) = given.as_ref().and_then(|given| given.get("requestPolicy")) {
         policy["requestPolicy"] = request.clone();
     }

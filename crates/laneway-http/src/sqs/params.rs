@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use laneway_node::bounded_json;
 use serde_json::{Map, Value};
 
 use super::error::{Code, Error, Result, invalid, missing};
@@ -19,7 +20,7 @@ impl Params {
         if body.len() > VALUES_MAX && count_values(body) > VALUES_MAX {
             return Err(too_many_values());
         }
-        let value = serde_json::from_slice(body).map_err(|error| {
+        let value = bounded_json::parse(body).map_err(|error| {
             let message = format!("invalid JSON: {error}");
             // serde_json reports an unpaired surrogate only through its text.
             if message.contains("hex escape") {

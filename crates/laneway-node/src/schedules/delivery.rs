@@ -14,7 +14,6 @@ use laneway_core::internal::jobs::JobId;
 use laneway_core::messages::uuid_v7;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;
-use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::progress::{Progress, Push};
@@ -127,7 +126,7 @@ impl Run<'_> {
 
     fn push(self, prefix: &str) -> Push {
         let (definition, body) = (&self.stored.definition, &self.content.body);
-        let payload = match serde_json::from_str::<IgnoredAny>(body) {
+        let payload = match crate::bounded_json::parse_payload(body.as_bytes()) {
             Ok(_) => body.trim().to_owned(),
             Err(_) => json(body),
         };

@@ -1,6 +1,7 @@
 //! No request can end a node. `flood/charges.txt` declares what each route and action charges to the memory
 //! account, and these tests flood a real process accordingly.
 
+mod nesting;
 mod node;
 mod sockets;
 mod table;

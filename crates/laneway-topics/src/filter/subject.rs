@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use laneway_node::bounded_json;
 use laneway_node::messages::Attribute;
 use serde_json::{Map, Value};
 
@@ -64,12 +65,12 @@ impl<'a> Subject<'a> {
         self.comparisons.fetch_add(comparisons, Relaxed) + comparisons > COMPARISONS_MAX
     }
 
-    /// Null for a body that is not JSON, or that nests deeper than serde_json's 128 levels.
+    /// Null for a body that is not JSON, or that is beyond the bounds of [`bounded_json::parse`].
     pub(super) fn json(&self, scope: Scope) -> &Value {
         match scope {
             Scope::Body => self
                 .body_json
-                .get_or_init(|| serde_json::from_slice(self.body).unwrap_or_default()),
+                .get_or_init(|| bounded_json::parse(self.body).unwrap_or_default()),
             Scope::Attributes => self.attributes_json.get_or_init(|| {
                 let members = self.attributes.iter();
                 members
@@ -101,7 +102,7 @@ fn to_json(attribute: &Attribute) -> Value {
                 .or_else(|| text.parse::<f64>().ok().map(Value::from))
         }
         _ if data_type == "String.Array" => {
-            let json = serde_json::from_slice(&attribute.value).ok();
+            let json = bounded_json::parse(&attribute.value).ok();
             json.filter(|json: &Value| !json.is_object())
         }
         _ => Some(text().into()),

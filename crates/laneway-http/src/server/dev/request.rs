@@ -127,7 +127,7 @@ fn of_route(
     }
     let text = Some(text).filter(|text| text.len() <= SEARCHED_BYTES_MAX);
     let body: Value = text
-        .and_then(|text| serde_json::from_slice(&text).ok())
+        .and_then(|text| laneway_node::bounded_json::parse(&text).ok())
         .unwrap_or_default();
     let items: Vec<&Value> = items_of(&body).flat_map(items_of).collect();
     let first = |fields: &[&str]| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use laneway_core::internal::state::{Key, Kind};
-use laneway_node::PushItem;
+use laneway_node::{PushItem, bounded_json};
 use laneway_wire::limits::{LANE_DEFAULT, TRANSACTION_BYTES_MAX};
 use laneway_wire::state::*;
 use serde::de::IgnoredAny;
@@ -164,8 +164,7 @@ fn payload(base64: &str, is_zstd: bool) -> Result<Bytes, ApiError> {
     }
     check_size("the payload", bytes.len(), TIMER_PAYLOAD_BYTES_MAX)?;
     let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    let json: &RawValue =
-        serde_json::from_slice(text).map_err(|_| bad("payload must decode to JSON text"))?;
+    let json = bounded_json::parse_payload(text).map_err(|_| bad("payload must decode to JSON text"))?;
     Ok(Bytes::copy_from_slice(json.get().as_bytes()))
 }
 
