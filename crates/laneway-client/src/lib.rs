@@ -20,6 +20,7 @@ mod configure;
 mod connections;
 mod controls;
 mod dead_letters;
+mod decode;
 mod dev;
 mod download;
 mod encode;

@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::failover::{RETRY_TIMEOUT, unique_id};
 use crate::{Client, Cluster, LanewayError, Queue};
@@ -221,7 +222,7 @@ impl WorkflowHandle {
 }
 
 fn result_of<T: DeserializeOwned>(job: &Job) -> Result<T, LanewayError> {
-    serde_json::from_str(job.result.as_deref().map_or("null", RawValue::get))
+    from_json(job.result.as_deref().map_or("null", RawValue::get))
         .map_err(|error| LanewayError::new("wrong_type", format!("the result of job {}: {error}", job.id)))
 }
 

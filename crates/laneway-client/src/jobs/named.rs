@@ -13,6 +13,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::error_rules::ErrorRules;
 use super::handle::JobHandle;
+use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::failover::random_uuid;
 use crate::handle::{Kind, whole_seconds};
@@ -260,8 +261,8 @@ impl Call {
 
 /// The other libraries write "no arguments" as `{}`, and serde writes `()` as `null`.
 pub(crate) fn decode_arguments<A: DeserializeOwned>(body: &str) -> serde_json::Result<A> {
-    match serde_json::from_str(body) {
-        Err(_) if size_of::<A>() == 0 && body == "{}" => serde_json::from_str("null"),
+    match from_json(body) {
+        Err(_) if size_of::<A>() == 0 && body == "{}" => from_json("null"),
         result => result,
     }
 }

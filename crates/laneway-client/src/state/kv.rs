@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 
 use super::lock::LOCK_LOST;
 use super::{Page, number};
+use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::failover::RETRY_TIMEOUT;
 use crate::handle::whole_seconds;
@@ -357,7 +358,7 @@ fn entry<T: DeserializeOwned>(row: KvRow) -> Result<KvEntry<T>, LanewayError> {
 }
 
 fn parse<T: DeserializeOwned>(key: &str, value: Option<Box<RawValue>>) -> Result<T, LanewayError> {
-    serde_json::from_str(value.unwrap_or_default().get()).map_err(|error| {
+    from_json(value.unwrap_or_default().get()).map_err(|error| {
         LanewayError::new(
             "wrong_type",
             format!("cannot parse the value of {key:?}: {error}"),

@@ -8,6 +8,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Serialize};
 
 use super::Page;
+use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::failover::unique_id;
 use crate::path::push_segment;
@@ -140,11 +141,9 @@ impl NewTimer {
 impl Timer {
     /// Parses the payload. It fails for a timer from a listing, which has none.
     pub fn data<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
-        serde_json::from_slice(
-            &BASE64_STANDARD
-                .decode(&self.payload)
-                .map_err(serde_json::Error::custom)?,
-        )
+        let bytes = BASE64_STANDARD.decode(&self.payload);
+        let bytes = bytes.map_err(serde_json::Error::custom)?;
+        from_json(str::from_utf8(&bytes).map_err(serde_json::Error::custom)?)
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::split::in_parts;
 use super::{Failure, Message};
+use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::{Call, Client, Cluster, LanewayError};
 
@@ -81,7 +82,7 @@ impl Job {
     pub fn signal<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
         let woken = self.record().filter(|record| record.woken);
         woken
-            .map(|record| serde_json::from_str(record.signal.as_deref().map_or("null", RawValue::get)))
+            .map(|record| from_json(record.signal.as_deref().map_or("null", RawValue::get)))
             .transpose()
     }
 
@@ -136,7 +137,7 @@ impl Job {
         let own = own.as_ref().filter(|(index, _)| *index == self.0.index);
         let latest = own.map(|(_, value)| &**value);
         let latest = latest.or_else(|| self.record()?.progress.as_deref());
-        serde_json::from_str(latest.map_or("null", RawValue::get))
+        from_json(latest.map_or("null", RawValue::get))
     }
 
     /// The results of the jobs that have succeeded in a step of its workflow, in the order added.

@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use super::job::{RESULT_BYTES_MAX, encode};
 use super::store::{Entry, Span, State, Store};
 use super::{Failure, Job};
+use crate::decode::from_json;
 
 // The broker's limits.
 const KEYS_MAX: usize = 1_000;
@@ -158,6 +159,6 @@ fn note(state: &mut State, added: &[Span]) {
 }
 
 fn decode<T: DeserializeOwned>(key: &str, json: Option<&RawValue>) -> Result<T, Failure> {
-    serde_json::from_str(json.map_or("null", RawValue::get))
+    from_json(json.map_or("null", RawValue::get))
         .map_err(|error| Failure::Error(format!("the memo {key:?} has the wrong type: {error}")))
 }

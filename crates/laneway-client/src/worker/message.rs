@@ -12,6 +12,7 @@ use super::Worker;
 use super::details::Details;
 use super::recording::Recording;
 use super::reports::Reports;
+use crate::decode::from_json;
 use crate::jobs::error_rules::ErrorRules;
 use crate::{NewMessage, Queue};
 
@@ -157,7 +158,7 @@ impl Message {
 
     /// Parses the payload.
     pub fn data<'a, T: Deserialize<'a>>(&'a self) -> serde_json::Result<T> {
-        serde_json::from_str(self.body())
+        from_json(self.body())
     }
 
     /// Whether the worker has lost the message or given it up. For work that dropping the handler's future
