@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from conftest import forward, free_port
 from slow_workers import wait_until
-from test_any_language import PAGE
+from test_any_language import PAGE, behind_a_login
 from test_manual import Reader
 
 import laneway
@@ -71,6 +71,17 @@ class GoReader(Reader):
 def test_the_page_does_what_it_shows(tmp_path, url):
     with ExitStack() as stack:
         GoReader(tmp_path, url, stack).follow(PAGE.read_text())
+
+
+@pytest.mark.parametrize("command", [["./send", "texts", "count", "{}"], ["./worker", "texts"]])
+def test_a_redirect_ends_the_program_with_an_error(command: list[str]) -> None:
+    name = Path(command[0]).name
+    Path(f"{name}.go").write_text(PROGRAMS[name])
+    subprocess.run(["go", "build", f"{name}.go"], check=True)
+    with behind_a_login() as env:
+        ended = subprocess.run(command, env=env, capture_output=True, text=True, timeout=30)
+    assert ended.returncode == 1
+    assert "302 Found" in ended.stderr
 
 
 def start(stack, name, command, **variables):
