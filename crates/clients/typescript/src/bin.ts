@@ -6,7 +6,7 @@ import { inspect, parseArgs } from 'node:util';
 import { captureConsole, capturing } from './command/capture.js';
 import type { HealthAddress } from './command/health-server.js';
 import { Health } from './command/health.js';
-import { log, logAttempt, logTo, logWarning } from './command/log.js';
+import { log, logAttempt, logRejection, logTo, logWarning } from './command/log.js';
 import { type Declarations, flushSends, loadModules } from './command/modules.js';
 import { Pool, type PoolOptions } from './command/pool.js';
 import { command } from './command/registry.js';
@@ -30,7 +30,7 @@ Runs the jobs and handlers that the modules declare or import, until SIGTERM or 
   --max-memory-per-process MIB  replace a child process that holds more memory after a job
   --prefetch N                  jobs that may wait for a handler; 0 turns prefetch off (default: adaptive)
   --timeout SECONDS             fail an attempt after this time (default: no limit)
-  --on-timeout ACTION           retry at once, or wait until the handler has ended (default: retry)
+  --on-timeout ACTION           retry at once, or wait until the handler has ended (default: wait if runs must not overlap)
   --start-timeout SECONDS       fail an attempt whose new child process takes longer to load the modules (default 120)
   --lease SECONDS               how long the jobs of a dead worker stay with it (default 30)
   --shutdown-timeout SECONDS    how long a stop waits for running jobs (default 25)
@@ -173,7 +173,7 @@ async function serve(settings: Settings, { queues, handlers }: Declarations): Pr
   const workers = [
     ...[...queues.values()].map((queue) => {
       const here = inThisProcess(queue, options);
-      const execute = pool?.execute ?? owningRejections(settings.capturesLogs ? capturing(here) : here);
+      const execute = pool?.execute ?? owningRejections(settings.capturesLogs ? capturing(here) : here, logRejection);
       return createJobWorker(queue, options, {
         execute,
         isIsolated: Boolean(pool),

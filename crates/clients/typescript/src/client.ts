@@ -35,14 +35,7 @@ export interface ClientOptions {
   bufferMessages?: number;
   /** The same limit in bytes. The default is 32 MiB. */
   bufferBytes?: number;
-  /**
-   * Reads every integer beyond 2^53 as a `bigint` instead of rounding it, and lets you send a `bigint`.
-   *
-   * A JavaScript number holds integers up to 2^53. By default the client rounds larger ones, warns once, and
-   * refuses to send a `bigint`. Reading a rounded integer in a job's arguments or `job.results` throws
-   * `DeadLetter`. With `bigints: true`, it sends a `bigint` as a JSON number, and reads every integer beyond 2^53
-   * as a `bigint`. Smaller integers and fractions are always read as numbers.
-   */
+  /** @deprecated An integer beyond 2^53 always arrives as a `bigint`. The value `false` is refused. */
   bigints?: boolean;
   /**
    * Lets a job replace an earlier one of its name, instead of throwing. Set it if the client outlives the modules that
@@ -100,8 +93,8 @@ export class Client {
       'logger',
     ]);
     const { env } = process;
-    const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console, bigints = false } = options;
-    if (typeof bigints !== 'boolean') throw invalid('bigints must be true or false');
+    const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console, bigints = true } = options;
+    if (bigints !== true) throw invalid('bigints cannot be turned off, because integers are never rounded');
     // Next.js replaces this exact expression when it compiles.
     const { replaceJobs = Boolean(process.env.NEXT_RUNTIME) } = options;
     if (typeof replaceJobs !== 'boolean') throw invalid('replaceJobs must be true or false');
@@ -118,7 +111,7 @@ export class Client {
       caFile: options.caFile ?? env.LANEWAY_CA_FILE,
       timeoutMs: checkInteger('timeoutMs', options.timeoutMs ?? 10_000, 1, 600_000),
       deliveryTimeoutMs: checkInteger('deliveryTimeoutMs', options.deliveryTimeoutMs ?? 60_000, 1, 60_000),
-      codec: new Codec(bigints, warn),
+      codec: new Codec(warn),
       warn,
     });
     this.#context = { transport, buffer, workers: new Map(), warn, log, middleware: [], replacesJobs: replaceJobs };

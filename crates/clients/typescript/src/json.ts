@@ -49,19 +49,14 @@ export interface Change {
   readonly becomes: string;
 }
 
-interface Encoding {
-  readonly bigints?: boolean;
-  readonly changed?: (change: Change) => void;
-}
-
 /**
  * Rejects a value that JSON would lose, and reports one that it changes.
  * @internal
  */
-export function toJson(payload: unknown, encoding: Encoding = {}): string {
+export function toJson(payload: unknown, changed?: (change: Change) => void): string {
   if (payload instanceof RawJson) return payload.text;
   try {
-    return isPlain(payload, 0) ? JSON.stringify(payload) : stringifyChecked(payload, encoding);
+    return isPlain(payload, 0) ? JSON.stringify(payload) : stringifyChecked(payload, changed);
   } catch (error) {
     throw invalid(`a payload must be a JSON value: ${textOf(error)}`);
   }
@@ -69,8 +64,8 @@ export function toJson(payload: unknown, encoding: Encoding = {}): string {
 
 /** Whether JSON has the value as it is. This costs much less than a replacer. */
 function isPlain(value: unknown, depth: number): boolean {
-  if (typeof value !== 'object')
-    return typeof value === 'string' || typeof value === 'boolean' || Number.isFinite(value);
+  if (typeof value === 'number') return Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+  if (typeof value !== 'object') return typeof value === 'string' || typeof value === 'boolean';
   if (value === null) return true;
   if (depth === PLAIN_DEPTH_MAX || 'toJSON' in value) return false;
   if (Array.isArray(value)) {
@@ -86,24 +81,27 @@ function isPlain(value: unknown, depth: number): boolean {
   return true;
 }
 
-function stringifyChecked(payload: unknown, { bigints, changed }: Encoding): string {
-  // Node.js 20 cannot write a bigint, so it is written as a string with a random mark, which is then unquoted.
+function stringifyChecked(payload: unknown, changed?: (change: Change) => void): string {
+  // Node.js 20 cannot write chosen digits, so they are written as a string with a random mark, which is then unquoted.
   let mark: string | undefined;
   const changes = new Map<string, Change>();
   const text = JSON.stringify(payload, function (this: Record<string, unknown>, key: string, value: unknown) {
-    if (typeof value === 'bigint') {
-      if (!bigints) throw new TypeError('a bigint needs a client with { bigints: true }');
-      return `${(mark ??= randomUUID())}${value}`;
-    }
     rejectLoss(value);
     const original = this[key];
     const becomes = changeOf(original, value, Array.isArray(this));
     if (becomes) changes.set(nameOf(original), { key, type: nameOf(original), becomes });
-    return value;
+    const digits = chosenDigits(value);
+    return digits === undefined ? value : `${(mark ??= randomUUID())}${digits}`;
   }) as string | undefined;
   if (text === undefined) throw new TypeError(`JSON has no ${typeOf(payload)}`);
   for (const change of changes.values()) changed?.(change);
-  return mark ? text.replace(new RegExp(`"${mark}(-?\\d+)"`, 'g'), '$1') : text;
+  return mark ? text.replace(new RegExp(`"${mark}([^"]+)"`, 'g'), '$1') : text;
+}
+
+/** A number beyond 2^53 gets an exponent. As plain digits, it would arrive as a `bigint`, often of another value. */
+function chosenDigits(value: unknown): string | undefined {
+  if (typeof value === 'bigint') return String(value);
+  return typeof value === 'number' && Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : undefined;
 }
 
 /** `JSON.stringify` writes `null` for NaN, and `{}` for a Promise, Map, Set or Error. */

@@ -92,6 +92,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
    *
    * - Strings, finite numbers, booleans, `null`, arrays and plain objects arrive unchanged, except that `-0`
    * becomes `0` and a property that is `undefined` is left out.
+   * - A `bigint` is sent as a JSON integer. It arrives as a number, unless it is beyond 2^53.
    * - `NaN`, an infinity, a `Promise`, a `Map` or a `Set` throws `InvalidRequestError`. As a result, it
    * makes the job a dead letter. As progress, it is dropped with a warning.
    * - A `Date`, a `Buffer`, another instance of a class, a function, a symbol, or `undefined` in an array arrives as

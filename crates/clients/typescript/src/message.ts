@@ -2,6 +2,7 @@
 
 import type { AsyncResource } from 'node:async_hooks';
 
+import { fromJson } from './from-json.js';
 import type { DeliveryLogLine, ReceivedJob } from './wire.js';
 import type { Declaration } from './worker/fate.js';
 
@@ -11,7 +12,7 @@ export interface Message<T = unknown> {
   readonly queue: string;
   /** The lane or FIFO group. A message of a standard queue has none. */
   readonly lane: string | undefined;
-  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. Integers beyond 2^53 need the client's option `bigints`. */
+  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. An integer beyond 2^53 is a `bigint`. */
   readonly data: T;
   /** The payload's exact text. To send it on unchanged, wrap it in a `RawJson`. */
   readonly body: string;
@@ -88,6 +89,8 @@ export class Delivery<R> implements Message {
   hasTimedOut = false;
   /** @internal */
   declared: Declaration | undefined;
+  /** Whether its lane, FIFO group, unique key or place in a limit must stay taken while its handler runs. */
+  isExclusive = false;
   /** No other worker can get this job, so it runs on until the broker says that its lease has ended. */
   outlastsOutage = false;
   /** Whether a worker that stops releases the job with a delay if its handler runs on, instead of leaving its lease. */
@@ -145,9 +148,10 @@ export class Delivery<R> implements Message {
   }
 
   /** The message as it was sent, for another call of a batch handler. It keeps only a transaction's outcome. */
-  copy(decode: (body: string) => unknown): Delivery<R> {
-    const data = typeof this.#fields.data === 'object' ? decode(this.body) : this.#fields.data;
-    return Object.assign(new Delivery({ ...this.#fields, data }, this.#receipt), { transaction: this.transaction });
+  copy(): Delivery<R> {
+    const data = typeof this.#fields.data === 'object' ? fromJson(this.body) : this.#fields.data;
+    const { transaction, isExclusive } = this;
+    return Object.assign(new Delivery({ ...this.#fields, data }, this.#receipt), { transaction, isExclusive });
   }
 
   /** The job's handler is called now. A wait before that must not use up its time. */

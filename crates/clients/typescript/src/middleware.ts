@@ -1,6 +1,7 @@
 /** Runs an application's code around every handler and send of a client. */
 
 import { invalid } from './errors.js';
+import { fromJson } from './from-json.js';
 import type { Job } from './job/context.js';
 import type { Message } from './message.js';
 import type { Transport } from './transport.js';
@@ -101,7 +102,7 @@ export async function around<T>(
  * @internal
  */
 export function aroundSend<T>(
-  { transport, middleware }: Sender,
+  { middleware }: Sender,
   message: Outbound,
   send: (attributes: Outbound['attributes']) => T | Promise<T>,
 ): T | Promise<T> {
@@ -112,7 +113,7 @@ export function aroundSend<T>(
     queue: message.queue,
     name: attributes.job,
     get data() {
-      return transport.codec.decode(message.body);
+      return fromJson(message.body);
     },
     attributes,
   };

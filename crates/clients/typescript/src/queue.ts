@@ -42,9 +42,6 @@ export interface WorkOptions {
    * How many handlers run at once. The default is 1.
    *
    * The maximum is 10,000.
-   *
-   * One worker runs the messages of a standard queue's group one at a time, unless the queue has `fairGroups`. So a
-   * limit per key above 1 takes that setting or several workers.
    */
   concurrency?: number;
   /**
@@ -74,8 +71,9 @@ export interface WorkOptions {
    */
   timeoutMs?: number;
   /**
-   * With `retry`, the default, a handler that ignores its timeout may overlap its retry and later handlers. With `wait`,
-   * it keeps its lease and its place until it ends.
+   * With `retry`, a handler that ignores its timeout may overlap its retry and later handlers. With `wait`, it keeps
+   * its lease and its place until it ends. The default is `wait` in a lane or FIFO group, and for a job with a unique
+   * key or under `maxInFlight`. Otherwise it is `retry`.
    */
   onTimeout?: 'retry' | 'wait';
   /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
@@ -271,8 +269,8 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
   }
 
   /**
-   * Sends one dead letter, or all, back to the queue, and returns how many. Every consumer group of a lane queue gets
-   * them again, unless you set `onlyFailedGroup`.
+   * Sends one dead letter, or all, back to the queue, and returns how many. In a lane queue, only the consumer group
+   * that failed a message gets it again, or every group with `onlyFailedGroup: false`.
    */
   async replay(id?: string, options: { onlyFailedGroup?: boolean } = {}): Promise<number> {
     if (id !== undefined && (typeof id !== 'string' || !id))
@@ -342,8 +340,8 @@ export function createWorker(
   const retryDelayMs = checkInteger('retryDelayMs', options?.retryDelayMs ?? 1_000, 0, 43_200_000);
   const timeoutMs =
     options?.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 1, 2 ** 31 - 1);
-  const waits = checkOnTimeout(options?.onTimeout) === 'wait';
-  const timeout = timeoutMs === undefined ? undefined : { ms: timeoutMs, waits, warn: log.warn };
+  const onTimeout = checkOnTimeout(options?.onTimeout);
+  const timeout = timeoutMs === undefined ? undefined : { ms: timeoutMs, onTimeout, warn: log.warn };
   const shutdownTimeoutMs = options?.shutdownTimeoutMs ?? undefined;
   if (shutdownTimeoutMs !== undefined) checkInteger('shutdownTimeoutMs', shutdownTimeoutMs, 0, 86_400_000);
   const source = createSource(leaseSeconds, concurrency);

@@ -3,6 +3,7 @@
 import type { Client } from './client.js';
 import { type Codec, defaultCodec } from './codec.js';
 import { checkOptions } from './errors.js';
+import { fromJson } from './from-json.js';
 import { JobCall, type JobSendOptions } from './job/call.js';
 import type { JobHandle } from './job/handles.js';
 import { toJson } from './json.js';
@@ -33,7 +34,7 @@ export function testMessage<T>(data: T, fields: Partial<Omit<Message, 'data'>> =
     queue: '',
     lane: undefined,
     data,
-    body: toJson(data, { bigints: true }),
+    body: toJson(data),
     attempt: 1,
     attributes: {},
     signal,
@@ -78,7 +79,7 @@ class RecordedTransaction extends Transaction {
       codec,
       retry: (_: unknown, attempt: () => unknown) => attempt(),
       attempt(_: unknown, { body }: { body: string }): { success: true } {
-        record(toCommit(codec, acked, sendOptions, codec.decode(body) as TransactionRequest));
+        record(toCommit(acked, sendOptions, fromJson(body) as TransactionRequest));
         return { success: true };
       },
     };
@@ -107,7 +108,6 @@ class RecordedTransaction extends Transaction {
 }
 
 function toCommit(
-  codec: Codec,
   acked: Message[],
   sendOptions: MessageSendOptions[],
   { operations, kv = [], timers = [] }: TransactionRequest,
@@ -118,13 +118,13 @@ function toCommit(
     sent: sends.map(({ queue, partition, payload, message }, index) => ({
       queue: queue ?? '',
       ...(message
-        ? { lane: message.groupId ?? '', data: codec.decode(message.body), options: sendOptions[index] }
+        ? { lane: message.groupId ?? '', data: fromJson(message.body), options: sendOptions[index] }
         : { lane: partition ?? '', data: payload }),
       ...(message?.jobId && { name: message.attributes?.job }),
     })),
     writes: kv,
     timers: timers.map(({ payload, ...timer }) =>
-      payload ? { ...timer, payload: codec.decode(Buffer.from(payload, 'base64').toString()) } : timer,
+      payload ? { ...timer, payload: fromJson(Buffer.from(payload, 'base64').toString()) } : timer,
     ),
   };
 }

@@ -4,6 +4,7 @@ import { randomUUID } from 'node:crypto';
 
 import type { Codec } from './codec.js';
 import { checkInteger, checkName, checkOptions } from './errors.js';
+import { fromJson } from './from-json.js';
 import type { RawJson } from './json.js';
 import { type ListOptions, listRows } from './kv.js';
 import type { Transport } from './transport.js';
@@ -51,7 +52,7 @@ export class Timers<T = unknown> {
     const parameter = [this.queue, checkName("a timer's key", key)];
     const row = await this.#transport.call('GET /api/v1/timers/{queue}/{name}', { parameter });
     if (!row.payload) return undefined;
-    return { ...toTimer(row), data: this.#transport.codec.decode(Buffer.from(row.payload, 'base64').toString()) as T };
+    return { ...toTimer(row), data: fromJson(Buffer.from(row.payload, 'base64').toString()) as T };
   }
 
   /** The first timers in key order. */

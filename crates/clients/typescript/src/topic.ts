@@ -38,7 +38,7 @@ export interface SubscribeOptions {
   filter?: Record<string, unknown>;
   /** The default is `attributes`. */
   filterScope?: 'attributes' | 'body';
-  /** The queue that gets undeliverable messages. Without one they are dropped. */
+  /** The queue that gets undeliverable messages. Without one, the broker keeps them in `TOPIC-dead`. */
   deadLetterQueue?: string;
 }
 
@@ -87,16 +87,15 @@ export class Topic<T = unknown> {
   async publish(data: T | RawJson, options: PublishOptions<AttributeValue> = {}): Promise<Sent> {
     checkOptions('publish', options, ['attributes', 'subject', 'group', 'dedupId']);
     const { subject, dedupId } = options;
-    const { codec } = this.#transport;
     const groupId = options.group?.toString();
-    const body = codec.encode(data);
+    const body = this.#transport.codec.encode(data);
     const { attributes: texts, numberAttributes } = splitAttributes(options.attributes);
     return aroundSend(this.#context, { queue: this.name, body, attributes: texts }, (given) => {
       const all = given || numberAttributes ? { ...numberAttributes, ...given } : undefined;
       const attributes = splitAttributes(withTraceparent<AttributeValue>(all));
       const message: PublishMessage = { body, ...attributes, subject, groupId, dedupId };
       return this.#producer.send({
-        json: toJson(message, { bigints: codec.bigints }),
+        json: toJson(message),
         lane: groupId,
         repeatable: dedupId !== undefined,
       });

@@ -15,6 +15,7 @@ import {
 } from './errors.js';
 import { Exchange, type Response } from './exchange.js';
 import { Failover } from './failover.js';
+import { fromJson } from './from-json.js';
 import { Semaphore } from './semaphore.js';
 import { testMode } from './testing/switches.js';
 import { untraced } from './tracing.js';
@@ -76,11 +77,6 @@ export interface Request<R extends keyof Routes> {
    * @internal
    */
   isBackground?: boolean;
-  /**
-   * Reads the response instead of the client's own.
-   * @internal
-   */
-  codec?: Codec | undefined;
 }
 
 export interface Retry {
@@ -198,9 +194,8 @@ export class Transport {
     defaultTimeoutMs: number = this.#timeoutMs,
   ): Promise<{ body: Routes[R]['response']; text: string }> {
     this.ensureOpen();
-    const local = testMode.standIn?.respond(route, request, this.codec);
-    const { codec = this.codec } = request;
-    if (local !== undefined) return { body: codec.decode(local) as Routes[R]['response'], text: local };
+    const local = testMode.standIn?.respond(route, request);
+    if (local !== undefined) return { body: fromJson(local) as Routes[R]['response'], text: local };
     const node = request.node ?? this.pick();
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
@@ -220,7 +215,7 @@ export class Transport {
         });
       const isUnready = request.allowsUnready && status === 503;
       const body =
-        request.allowsText && isText && status === 200 ? text : parseResponse(isUnready ? 200 : status, text, codec);
+        request.allowsText && isText && status === 200 ? text : parseResponse(isUnready ? 200 : status, text);
       return { body: body as Routes[R]['response'], text };
     } catch (error) {
       // An overload or an internal error may be this node's alone.
@@ -451,11 +446,11 @@ function queryString(query: object): string {
 }
 
 /** @internal */
-export function parseResponse(status: number, text: string, codec: Codec): unknown {
+export function parseResponse(status: number, text: string): unknown {
   if (status === 204) return undefined;
   let body: unknown;
   try {
-    body = codec.decode(text);
+    body = fromJson(text);
   } catch {
     // A proxy can respond with a page of its own.
   }

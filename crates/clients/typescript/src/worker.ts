@@ -42,6 +42,8 @@ const SHUTDOWN_TIMEOUT_MS = 25_000;
 const ABANDON_MS = 4_500;
 /** The least time for the outcome of its last handler. */
 const ABANDON_FLUSH_MS = 1_000;
+/** An abandoned handler runs until the process exits, so a job that must not overlap it is ready this much later. */
+const EXIT_MS = 1_000;
 /** How long a stop retries the report of its lost receives. It covers a failover, and delays a stop in an outage. */
 const REPORT_MS = 3_000;
 const WARN_INTERVAL_MS = 10_000;
@@ -354,7 +356,8 @@ export class QueueWorker<R> implements Worker {
     if (current && !batch.ending) {
       const ending = this.#outcomes.endingOf(batch, current, { thrown: current.signal.reason }) ?? RELEASE;
       this.#outcomes.observe(batch, current, ending, now - batch.startedAt);
-      this.#conclude(batch, ending);
+      const defers = current.isExclusive && ending.action === 'release';
+      this.#conclude(batch, defers ? { ...ending, deferMs: EXIT_MS } : ending);
     }
     this.#leave(batch);
   }
@@ -471,7 +474,6 @@ export class QueueWorker<R> implements Worker {
   #batcherHost(): BatcherHost<R> {
     return {
       ready: this.#ready,
-      decode: (body) => this.#transport.codec.decode(body),
       claim: () => this.#claim(),
       pause: () => this.#pause(),
       mustStop: (batch) => this.#mustStop(batch, performance.now()),

@@ -60,7 +60,7 @@ for (const kind of ['lane', 'fifo', 'standard']) {
   });
 
   test(`${kind}: each call gets the messages as they were sent, and sees its own changes`, async (t) => {
-    const { queue, send } = await createQueue(connect(t, { bigints: true }), kind, 1);
+    const { queue, send } = await createQueue(connect(t), kind, 1);
     await Promise.all(range(8).map((n) => send({ n, price: 5, id: 2n ** 60n })));
     const stored = [];
     const store = (batch) => {

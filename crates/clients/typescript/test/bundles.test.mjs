@@ -57,7 +57,7 @@ for (const format of ['esm', 'cjs']) {
     const pick = async (key) =>
       (await job.send(new RawJson(`{"key":"${key}","n":1,"ns":9007199254740993}`))).result({ timeoutMs: 60_000 });
     assert.equal(await pick('n'), 1);
-    await assert.rejects(pick('ns'), { error: /bigints: true/ });
+    assert.equal(await pick('ns'), 9_007_199_254_740_993n);
     await assert.rejects(pick(''), { error: 'no key' });
   });
 }

@@ -192,8 +192,7 @@ test('a child that hangs while it loads the modules fails the job', async (t) =>
 test('a child gets and returns a bigint', async (t) => {
   const { send, client } = start(t, 'bigints.mjs', '--processes', '1');
   const { id } = await send('next', new RawJson('{"id":9007199254740993}'));
-  await client.job(id).result();
-  assert.equal(await connect(t, { bigints: true }).job(id).result(), 9_007_199_254_740_994n);
+  assert.equal(await client.job(id).result(), 9_007_199_254_740_994n);
 });
 
 test('a job that is cancelled just before it returns is logged as cancelled', async (t) => {

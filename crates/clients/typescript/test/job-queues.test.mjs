@@ -44,16 +44,14 @@ test('create fills in only what is missing and possible', async (t) => {
   }
 });
 
-test('an existing queue stays as it is, and its worker warns once', async (t) => {
-  const warnings = [];
-  const queue = connect(t, { logger: { warn: (text) => warnings.push(text) } }).messageQueue('existing');
+test('an existing queue stays as it is', async (t) => {
+  const queue = connect(t).messageQueue('existing');
   await queue.create({ deadLetterQueue: 'existing-dead' });
   const job = queue.job('job', () => {});
   await queue.create();
   void queue.jobWorker().run();
   await (await job.send()).result();
   assert.deepEqual(await summary(queue), [4 * DAY, false, 5]);
-  assert.equal(warnings.filter((text) => text.includes('deletes jobs that wait for 96 hours')).length, 1);
   await queue.create({ deadLetterOnRetention: true });
   assert.deepEqual(await summary(queue), [4 * DAY, true, 5]);
 });

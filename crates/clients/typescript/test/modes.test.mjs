@@ -16,7 +16,7 @@ async function application(t, mode, options) {
 }
 
 test('inline runs a job, and then the jobs that it sends, through JSON', async (t) => {
-  const { client, queue, sent } = await application(t, inline(), { bigints: true });
+  const { client, queue, sent } = await application(t, inline());
   const events = [];
   const mail = queue.job('mail', ({ at }) => events.push(`mail ${typeof at}`));
   const price = queue.job('price', () => 2n ** 60n);

@@ -160,7 +160,7 @@ test("another service's job is sent with its checks, and is never served", async
     '~standard': { validate: (value) => (value.url ? { value } : { issues: [{ message: 'no url' }] }) },
   };
   const resize = queue.declare('resize', { schema, backoff: AT_ONCE, maxAttempts: 1_000 });
-  await assert.rejects(resize.send({}), /no url/);
+  await assert.rejects(resize.send({}), { cause: [{ message: 'no url' }] });
   assert.throws(() => queue.jobWorker(), /has no jobs/);
   assert.throws(() => queue.declare('tick', { cron: '@daily' }), /no option 'cron'/);
   queue.job('own', () => {});

@@ -6,7 +6,6 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 
 import { Client } from 'laneway';
@@ -27,7 +26,7 @@ function setUp(t) {
     stdout: '',
     stderr: '',
     send: (job, args = {}, options = {}) => (jobs[job] ??= queue.declare(job)).send(args, options),
-    go: () => writeFileSync(GO, ''),
+    go: (suffix = '') => writeFileSync(GO + suffix, ''),
     printed: (level) =>
       worker.stdout
         .split('\n')
@@ -213,9 +212,8 @@ test("a job that outlasts a stop is ready, and does not run beside the applicati
   await hasStarted(handle);
   worker.child.kill('SIGTERM');
   await until(() => worker.printed('exiting').length > 0);
-  const { state, attempts } = await handle.status();
-  assert.deepEqual([state, attempts], ['ready', 0]);
-  await sleep(50);
+  assert.equal((await handle.status()).attempts, 0);
+  await until(async () => (await handle.status()).state === 'ready');
   worker.go();
   assert.deepEqual(await worker.exit, [0, null]);
   assert.equal(worker.printed().at(-1).level, 'exiting');
@@ -280,19 +278,62 @@ test('it works on when nobody reads its lines', async (t) => {
   assert.deepEqual(await worker.exit, [0, null]);
 });
 
-for (const [opener, CONNECTS_AT_ONCE] of Object.entries({ 'another job': '', 'a module': '1' })) {
-  test(`a rejection from a connection that ${opener} has opened fails the right job`, async (t) => {
+for (const [opener, CONNECTS_AT_ONCE, job] of [
+  ['another job', '', 'forget'],
+  ['another job', '', 'query'],
+  ['a module', '1', 'forget'],
+]) {
+  test(`${job}: a rejection from a connection that ${opener} has opened fails the right job`, async (t) => {
     const worker = setUp(t).start([], { CONNECTS_AT_ONCE });
     const neighbour = await worker.send('connect');
     await hasStarted(neighbour);
-    const forgetful = await worker.send('forget');
+    const forgetful = await worker.send(job);
     await until(() => worker.stderr.includes('WRONGTYPE'));
-    assert(worker.stderr.includes(`unhandled-rejection queue=${worker.queue.name} job=forget`), worker.stderr);
+    assert(worker.stderr.includes(`unhandled-rejection queue=${worker.queue.name} job=${job}`), worker.stderr);
     worker.go();
     assert.equal(await neighbour.result(), 1);
     await assert.rejects(forgetful.result(), { error: 'WRONGTYPE' });
   });
 }
+
+const hasFrames = parseInt(process.versions.node) >= 24;
+
+test("the command does not turn on Node's costly tracking of each await", { skip: !hasFrames }, async (t) => {
+  // Only that tracking gives the code after an await an id.
+  assert.equal(await (await setUp(t).start().send('awaits')).result(), 0);
+});
+
+for (const flags of [[], ['--processes', '1']]) {
+  test(`with the flags [${flags}], a finished job's rejection is logged, and fails no later job`, async (t) => {
+    const worker = setUp(t).start(flags);
+    await (await worker.send('stray')).result();
+    const later = await worker.send('later-job');
+    await hasStarted(later);
+    worker.go();
+    await until(() => worker.stderr.includes('error=stray') || worker.stderr.includes('uncaught error'));
+    worker.go('-later');
+    assert.equal(await later.result(), 1);
+    assert.match(worker.stderr, /unhandled-rejection queue=\S+ job=stray/);
+  });
+}
+
+test('with --processes, a rejection fails its own job, whose handler does not outlive the attempt', async (t) => {
+  const worker = setUp(t).start(['--processes', '1']);
+  const handle = await worker.send('outlive', {}, { uniqueKey: 'a' });
+  await assert.rejects(handle.result(), { error: 'forgotten' });
+  assert.notEqual(await (await worker.send('pid')).result(), (await handle.status()).progress);
+});
+
+test('after a rejection, a job keeps its unique key until its handler has ended', async (t) => {
+  const worker = setUp(t).start();
+  const handle = await worker.send('outlive', {}, { uniqueKey: 'a' });
+  await hasStarted(handle);
+  worker.go('-later');
+  await until(() => handle.status().then(({ progress, state }) => progress === 'runs on' || state === 'failed'));
+  assert.equal((await worker.send('outlive', {}, { uniqueKey: 'a' })).duplicate, true);
+  worker.go();
+  await assert.rejects(handle.result(), { error: 'forgotten' });
+});
 
 test('a rejection that no job has caused ends the process, also after a job', async (t) => {
   const worker = setUp(t).start([], { REJECTS: '1' });

@@ -38,7 +38,7 @@ for (const kind of ['lane', 'fifo']) {
 
   test(`${kind}: values that JSON would lose are rejected`, async (t) => {
     const { queue, send } = await createQueue(connect(t), kind);
-    for (const value of [Promise.resolve(1), new Map([[1, 2]]), new Set([1]), new Error('x'), NaN, Infinity, 1n]) {
+    for (const value of [Promise.resolve(1), new Map([[1, 2]]), new Set([1]), new Error('x'), NaN, Infinity]) {
       await assert.rejects(send(value), InvalidRequestError);
       await assert.rejects(send({ nested: [value] }), InvalidRequestError);
     }

@@ -141,7 +141,7 @@ test('a full buffer makes sends wait, and close flushes them', async (t) => {
 test('a payload must be JSON, and is copied when it is sent', async (t) => {
   for (const kind of ['lane', 'standard']) {
     const { queue, send } = await createQueue(connect(t), kind);
-    for (const bad of [undefined, 1n, () => {}]) await assert.rejects(send(bad), InvalidRequestError);
+    for (const bad of [undefined, NaN, () => {}]) await assert.rejects(send(bad), InvalidRequestError);
     const payload = { text: 'é \ud83d' };
     const sent = send(payload);
     payload.text = 'changed';

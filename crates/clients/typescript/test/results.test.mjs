@@ -84,7 +84,7 @@ test('a schema checks the arguments at the sender and at the worker', async (t) 
   ]) {
     const job = queue.job(name, ({ n }) => n, { schema: schemaOf(validate) });
     const worker = work(queue);
-    const invalid = { name: 'InvalidRequestError', message: /invalid arguments: n: not a number/ };
+    const invalid = { name: 'InvalidRequestError', message: /invalid arguments: the schema rejects n \(string\)/ };
     await assert.rejects(job.send({ n: 'x' }), invalid);
     const flow = client.workflow();
     flow.step('only', [job.call({ n: 'x' })]);
@@ -92,7 +92,7 @@ test('a schema checks the arguments at the sender and at the worker', async (t) 
     assert.equal(await (await job.send({ n: 2 })).result(), 4);
 
     const { jobId } = await queue.send({ n: 'x' }, { keepMs: 60_000, attributes: { job: name } });
-    await assert.rejects(client.job(jobId).result(), { error: 'invalid arguments: n: not a number' });
+    await assert.rejects(client.job(jobId).result(), { error: 'invalid arguments: the schema rejects n (string)' });
     assert.equal((await client.job(jobId).status()).attempts, 1);
     worker.stop();
     await worker.ended;
@@ -135,17 +135,17 @@ test('a value that the broker cannot take dead-letters only its own job', async 
   const deep = range(200).reduce((inner) => [inner], 0);
   const values = {
     large: 'é'.repeat(524_288),
-    bigint: 1n,
+    nan: NaN,
     map: new Map([[1, 2]]),
     largest: 'x'.repeat(65_534),
     odd: ['\ud800', deep],
   };
   const give = queue.job('give', ({ name }) => values[name]);
-  const [large, bigint, map, , odd] = await Promise.all(Object.keys(values).map((name) => give.send({ name })));
+  const [large, nan, map, , odd] = await Promise.all(Object.keys(values).map((name) => give.send({ name })));
   const largest = await Promise.all(range(100).map(() => give.send({ name: 'largest' })));
   work(queue, { concurrency: 200 });
   await assert.rejects(large.result(), { error: /^payload_too_large: the result has 1048578 bytes/ });
-  for (const handle of [bigint, map]) await assert.rejects(handle.result(), { error: /^the result is not JSON/ });
+  for (const handle of [nan, map]) await assert.rejects(handle.result(), { error: /^the result is not JSON/ });
   assert.deepEqual(await odd.result(), values.odd);
   for (const handle of largest) assert.equal(await handle.result(), values.largest);
   for (const handle of [large, odd, ...largest]) assert.equal((await handle.status()).attempts, 1);

@@ -292,6 +292,13 @@ test('a stop fails an attempt whose handler it waits for after a timeout', async
   }
 });
 
+test('a job with a key that a stop has abandoned is ready only after the exit', async () => {
+  const jobs = ['unique', 'group', undefined].map((key) => ({ does: 'hang', key }));
+  const { runs } = await simulate({ jobs, events: [[1_000, EVENTS.stop]] });
+  const delays = runs.slice(0, 3).map(({ lease }) => [lease.verb, lease.item.delay]);
+  assert.deepEqual(delays, [...many(2, ['release', 1]), ['release', undefined]]);
+});
+
 test('a stop starts no only attempt twice, and an embedded worker releases no job that runs on', async () => {
   const events = [[1_000, EVENTS.stop]];
   assert.equal((await simulate({ jobs: [{ does: 'hang', maxAttempts: 1 }], events })).runs.length, 1);
@@ -303,14 +310,18 @@ test('a call that hangs is retried at once', async () => {
   assert.deepEqual([verbs(world), peak(world.runs)], [['nack', 'ack'], 2]);
 });
 
-for (const [where, declared, options, copies] of [
-  ['by default', {}, {}, 5],
-  ["with the job's onTimeout", { onTimeout: 'wait' }, {}, 1],
-  ["with the worker's onTimeout", {}, { onTimeout: 'wait' }, 1],
-  ["with a batch worker's onTimeout", {}, { onTimeout: 'wait', size: 1 }, 1],
+for (const [where, key, declared, options, copies] of [
+  ['without a key', undefined, {}, {}, 5],
+  ['with a unique key', 'unique', {}, {}, 1],
+  ['in a FIFO group', 'group', {}, {}, 1],
+  ['in a batch of a FIFO group', 'group', {}, { size: 1 }, 1],
+  ['with a unique key and an explicit retry', 'unique', { onTimeout: 'retry' }, {}, 5],
+  ["with the job's onTimeout", undefined, { onTimeout: 'wait' }, {}, 1],
+  ["with the worker's onTimeout", undefined, {}, { onTimeout: 'wait' }, 1],
+  ["with a batch worker's onTimeout", undefined, {}, { onTimeout: 'wait', size: 1 }, 1],
 ]) {
   test(`${where}, a handler that ignores its timeout is logged, and has ${copies} copies`, async () => {
-    const jobs = [{ does: 'wait', ms: 30_000, key: 'unique', maxAttempts: 5, declared }];
+    const jobs = [{ does: 'wait', ms: 30_000, key, maxAttempts: 5, declared }];
     const { runs, log } = await simulate({ jobs, options: { timeoutMs: 2_000, ...options } });
     assert.deepEqual([runs.length, peak(runs)], [5, copies]);
     assert.match(log.join(), /runs on after its timeout/);

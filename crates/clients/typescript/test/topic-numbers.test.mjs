@@ -7,7 +7,7 @@ import { connect, createQueue, drain, startProxy, until } from './support.mjs';
 
 test('a numeric filter matches attributes that are numbers', async (t) => {
   const proxy = await startProxy(t);
-  const client = connect(t, { urls: proxy.url, bigints: true });
+  const client = connect(t, { urls: proxy.url });
   const { queue } = await createQueue(client, 'standard');
   const topic = client.topic('prices');
   await topic.create();

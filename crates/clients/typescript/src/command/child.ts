@@ -15,6 +15,7 @@ import { captureConsole, runningLog } from './capture.js';
 import { flushSends, loadModules } from './modules.js';
 import { type Assignment, type Instruction, REPORTS_FD, type Report, encodeThrown } from './protocol.js';
 import { command } from './registry.js';
+import { type Rejection, owningRejections, watchRejections } from './rejections.js';
 
 /** Keeps a tight loop from filling the channel. */
 const PROGRESS_INTERVAL_MS = 50;
@@ -40,6 +41,10 @@ function report(message: Report): void {
       if (!['EAGAIN', 'EINTR'].includes((error as NodeJS.ErrnoException).code ?? '')) return;
     }
   }
+}
+
+function reportRejection(rejection: Rejection): void {
+  report({ laneway: 'rejection', rejection });
 }
 
 let latest: Delivery<string> | undefined;
@@ -78,16 +83,21 @@ async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolea
     if (performance.now() - sentAt >= PROGRESS_INTERVAL_MS) flush();
   };
   let outcome!: Report;
+  let runsOn = false;
   try {
     await callTraced(async () => {
       const job = findJob(queue, delivery);
       const running = new RunningJob(queue.context.transport, job, delivery, save, log);
-      const execute = (): Promise<string | undefined> => job.execute(delivery, running);
-      const result = capturesLogs ? runningLog.run((text) => running.log(text), execute) : execute();
-      outcome = { laneway: 'returned', result: await result };
+      const handle = (): Promise<string | undefined> => job.execute(delivery, running).finally(() => (runsOn = false));
+      const execute = owningRejections(
+        capturesLogs ? () => runningLog.run((text) => running.log(text), handle) : handle,
+        reportRejection,
+      );
+      runsOn = true;
+      outcome = { laneway: 'returned', result: await execute(job, delivery, undefined) };
     }, delivery);
   } catch (error) {
-    outcome = { laneway: 'threw', thrown: encodeThrown(error) };
+    outcome = { laneway: 'threw', thrown: encodeThrown(error), runsOn };
   }
   clearInterval(timer);
   flush();
@@ -113,6 +123,7 @@ async function main([parent, captures, ...modules]: string[]): Promise<void> {
   if (captures === 'true') captureConsole();
   const { queues } = await loadModules(modules);
   command.askParent = askParent;
+  watchRejections();
   process.on('message', (instruction: Instruction) => {
     if (instruction === 'released') return onReleased.shift()?.();
     if (instruction === 'confirmed') return onConfirmed?.();

@@ -4,6 +4,7 @@ import { dirname } from 'node:path';
 
 import type { Log } from '../logger.js';
 import type { Observer } from '../worker/outcomes.js';
+import type { Rejection } from './rejections.js';
 
 const OUTCOMES = { release: 'released', sleep: 'sleeping', fail: 'failed', deadLetter: 'dead-lettered' } as const;
 /** A longer write to a pipe can mix with those of other processes. */
@@ -50,6 +51,10 @@ export function log(
 
 export function logWarning(text: string): void {
   log('WARNING', text, {});
+}
+
+export function logRejection(rejection: Rejection): void {
+  log('WARNING', 'unhandled-rejection', rejection);
 }
 
 export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, outcome, ms) => {

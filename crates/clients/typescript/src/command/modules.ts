@@ -47,8 +47,6 @@ function mergeQueues(declared: readonly JobQueue[]): Map<string, JobQueue> {
     const queue = queues.get(name) ?? new JobQueue(context, name);
     if (!queue.context.transport.equals(context.transport))
       throw invalid(`the queue ${JSON.stringify(name)} has jobs in clients with different URLs or tokens`);
-    if (queue.context.transport.codec.bigints !== context.transport.codec.bigints)
-      throw invalid(`the queue ${JSON.stringify(name)} has jobs in clients with and without bigints`);
     for (const [jobName, job] of jobs) queue.declare(jobName, job);
     queues.set(name, queue);
   }

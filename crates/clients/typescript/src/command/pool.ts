@@ -12,7 +12,7 @@ import { returnPrefetched } from '../worker.js';
 import { withTimeout } from '../worker/calls.js';
 import { type ErrorDetails, withDetails } from '../worker/details.js';
 import { addLine } from '../worker/job-log.js';
-import { log, logWarning } from './log.js';
+import { log, logRejection, logWarning } from './log.js';
 import { START_FOLDER } from './modules.js';
 import { type Assignment, type Instruction, REPORTS_FD, type Report, decodeThrown } from './protocol.js';
 
@@ -62,7 +62,7 @@ export class Pool {
       const result = child.run(delivery);
       return await (timeoutMs === undefined
         ? result
-        : withTimeout(result, [delivery], { ms: timeoutMs, warn: logWarning }));
+        : withTimeout(result, [delivery], { ms: timeoutMs, onTimeout: 'retry', warn: logWarning }));
     } catch (error) {
       if (!isAssigned && delivery.signal.aborted) throw new Postpone(0);
       if (child.hasStarted || child.isHung || delivery.signal.aborted) throw error;
@@ -242,6 +242,10 @@ class Child {
     else if (report.laneway === 'memory') this.memoryBytes = report.bytes;
     else if (report.laneway === 'uncaught') this.#uncaught = report;
     else if (report.laneway === 'returned') this.#waiter?.resolve(report.result);
-    else if (report.laneway === 'threw') this.#waiter?.reject(decodeThrown(report.thrown));
+    else if (report.laneway === 'rejection') logRejection(report.rejection);
+    else if (report.laneway === 'threw') {
+      if (report.runsOn) this.kill();
+      this.#waiter?.reject(decodeThrown(report.thrown));
+    }
   }
 }

@@ -3,6 +3,7 @@
 import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
 import type { Delivery } from '../message.js';
 import { type ErrorDetails, asUnknownJob, detailsOf, isUnknownJob, withDetails } from '../worker/details.js';
+import type { Rejection } from './rejections.js';
 
 export type Assignment = Pick<
   Delivery<string>,
@@ -33,7 +34,9 @@ export type Report =
   | { readonly laneway: 'memory'; readonly bytes: number }
   | { readonly laneway: 'returned'; readonly result: string | undefined }
   | { readonly laneway: 'uncaught'; readonly text: string; readonly details: ErrorDetails }
-  | { readonly laneway: 'threw'; readonly thrown: Thrown };
+  | { readonly laneway: 'rejection'; readonly rejection: Rejection }
+  // `runsOn` says that an unhandled rejection has failed the attempt before its handler ended.
+  | { readonly laneway: 'threw'; readonly thrown: Thrown; readonly runsOn: boolean };
 
 export function encodeThrown(error: unknown): Thrown {
   const fields = { text: textOf(error), delayMs: 0, details: detailsOf(error) };

@@ -1,14 +1,17 @@
 /** Keeps a job's unhandled rejection from ending the process, and with it the other jobs. */
 
-import { AsyncLocalStorage, createHook, executionAsyncResource } from 'node:async_hooks';
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { promiseHooks } from 'node:v8';
 
 import { textOf } from '../errors.js';
 import type { Executor } from '../job/worker.js';
-import { log } from './log.js';
 
-const owners = new AsyncLocalStorage<(error: Error) => void>();
+type Owner = (error: Error) => void;
+
+const owners = new AsyncLocalStorage<Owner>();
 const NODE_FLAGS = [...process.execArgv, process.env.NODE_OPTIONS].join(' ').replaceAll('_', '-');
-const HAS_MODE = /--unhandled-rejections\b/.test(NODE_FLAGS);
+/** Node's flag chooses another policy, and Bun cannot tell which job made a promise. */
+const IS_OFF = /--unhandled-rejections\b/.test(NODE_FLAGS) || 'bun' in process.versions;
 /**
  * With context frames, a rejection has the context of the code that rejected the promise, such as a
  * shared client's socket, which another job may have opened. So each promise is marked with its own job.
@@ -20,27 +23,39 @@ const HAS_FRAMES =
 const OWNER = Symbol('owner');
 
 /** It can be failed until it has ended. */
-type Attempt = { fail: ((error: Error) => void) | undefined };
-type Marked = { [OWNER]?: ((error: Error) => void) | undefined };
+type Attempt = { fail: Owner | undefined };
+type Marked = Promise<unknown> & { [OWNER]?: Owner };
+/** The fields of a rejection's line in the log. */
+export type Rejection = Record<'queue' | 'job' | 'id' | 'error', string | undefined>;
 
-const marking = createHook({
-  init(_id, type, _trigger, resource: Marked) {
-    const owner = type === 'PROMISE' && owners.getStore();
-    if (owner) resource[OWNER] = owner;
-  },
-});
+let isMarking = false;
+
+/** A hook of `async_hooks` would also track the start and end of every await, which costs much more. */
+function markPromises(): void {
+  isMarking = true;
+  promiseHooks.onInit((promise: Marked) => {
+    const owner = owners.getStore();
+    if (owner) promise[OWNER] = owner;
+  });
+}
 
 /** Whether the application has chosen what an unhandled rejection does. */
 function hasOwnPolicy(): boolean {
-  return HAS_MODE || process.listenerCount('unhandledRejection') + process.listenerCount('uncaughtException') > 0;
+  const listeners = process.listenerCount('unhandledRejection') + process.listenerCount('uncaughtException');
+  return IS_OFF || listeners > process.listenerCount('unhandledRejection', onRejection);
 }
 
 export function watchRejections(): void {
-  process.on('uncaughtExceptionMonitor', (error, origin) => {
-    const owner = HAS_FRAMES ? (executionAsyncResource() as Marked)[OWNER] : owners.getStore();
-    if (owner && origin === 'unhandledRejection' && !hasOwnPolicy())
-      process.once('uncaughtException', () => owner(error));
-  });
+  if (!IS_OFF) process.prependListener('unhandledRejection', onRejection);
+}
+
+function onRejection(error: unknown, promise: Marked): void {
+  const owner = HAS_FRAMES ? promise[OWNER] : owners.getStore();
+  if (owner && !hasOwnPolicy()) return owner(error as Error);
+  // For this turn the listener is gone, so that Node.js and the application act as they would without it.
+  process.off('unhandledRejection', onRejection);
+  setImmediate(watchRejections);
+  if (process.listenerCount('unhandledRejection') === 0) void Promise.reject(error as Error);
 }
 
 let due: (() => void)[] | undefined;
@@ -57,22 +72,29 @@ function turnEnd(): (() => void)[] {
 }
 
 /** A timer or socket keeps the owner after the attempt, so this must not see the attempt's promise and its error. */
-function ownerOf({ queue, attributes, job, id }: Parameters<Executor>[1], attempt: Attempt): (error: Error) => void {
+function ownerOf(
+  { queue, attributes, job, id }: Parameters<Executor>[1],
+  attempt: Attempt,
+  log: (rejection: Rejection) => void,
+): Owner {
   const fields = { queue, job: attributes.job, id: job?.id ?? id };
   return (error) => {
-    log('WARNING', 'unhandled-rejection', { ...fields, error: textOf(error) });
+    log({ ...fields, error: textOf(error) });
     attempt.fail?.(error);
   };
 }
 
-export function owningRejections(execute: Executor): Executor {
+export function owningRejections(execute: Executor, log: (rejection: Rejection) => void): Executor {
   return (job, delivery, timeoutMs) => {
     if (hasOwnPolicy()) return execute(job, delivery, timeoutMs);
-    if (HAS_FRAMES) marking.enable();
+    if (HAS_FRAMES && !isMarking) markPromises();
     return new Promise((resolve, reject) => {
+      let first: { error: Error } | undefined;
       const attempt: Attempt = {
         fail(error) {
-          reject(error);
+          first ??= { error };
+          // An exclusive attempt fails once its handler has ended, so that the retry cannot run beside it.
+          if (!delivery.isExclusive) reject(error);
           delivery.cancel(error);
         },
       };
@@ -80,11 +102,12 @@ export function owningRejections(execute: Executor): Executor {
       const end = <T>(settle: (value: T) => void, value: T): number =>
         turnEnd().push(() => {
           attempt.fail = undefined;
-          settle(value);
+          if (first) reject(first.error);
+          else settle(value);
         });
       // Scheduled now, a quick job ends before the worker plans its next requests.
       turnEnd();
-      owners.run(ownerOf(delivery, attempt), execute, job, delivery, timeoutMs).then(
+      owners.run(ownerOf(delivery, attempt, log), execute, job, delivery, timeoutMs).then(
         (result) => end(resolve, result),
         (error) => end(reject, error),
       );

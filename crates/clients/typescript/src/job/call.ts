@@ -3,6 +3,7 @@
 import { randomUUID } from 'node:crypto';
 
 import { checkOptions, invalid } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import { aroundSend } from '../middleware.js';
 import { toSeconds } from '../queue.js';
 import type { Retries } from '../retries.js';
@@ -43,7 +44,7 @@ export class JobCall<R = unknown> {
   }
 
   get args(): unknown {
-    return this.queue.context.transport.codec.decode(this.wire.body);
+    return fromJson(this.wire.body);
   }
 
   /**

@@ -1,6 +1,6 @@
 /** What a job's handler receives beside its arguments. */
 
-import { type Codec, exactCodec } from '../codec.js';
+import type { Codec } from '../codec.js';
 import { DeadLetter, invalid, textOf } from '../errors.js';
 import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
@@ -11,7 +11,6 @@ import { addLine } from '../worker/job-log.js';
 import type { JobResult } from './as-json.js';
 import { type JobCall, checkCall } from './call.js';
 import { WorkflowHandle } from './handles.js';
-import { parseGuarded } from './integers.js';
 import { Memos } from './memos.js';
 import { type Declared, withQueues } from './queue.js';
 import { RunStore } from './run-store.js';
@@ -176,10 +175,7 @@ export class RunningJob implements JobContext {
   }
 
   async results<R>(step: string): Promise<R[]> {
-    const { codec } = this.#transport;
-    const results = await new WorkflowHandle(this.#transport, this.#workflowId(), false, exactCodec).results(step);
-    const text = exactCodec.encode(results);
-    return (codec.mayRound(text) ? parseGuarded('results', text) : codec.decode(text)) as R[];
+    return await new WorkflowHandle(this.#transport, this.#workflowId()).results<R>(step);
   }
 
   async add(step: string, calls: KeyedCalls): Promise<number> {

@@ -45,16 +45,6 @@ function isRefusal(error: unknown): boolean {
   );
 }
 
-/** The end of a warning, if the queue deletes jobs that a setting would keep. */
-export function deletionRisk(info: MessageQueueInfo, hasOwnLimits: boolean): string | undefined {
-  const which = hasOwnLimits ? ' unless they were sent with maxAttempts' : '';
-  if (!info.redrive)
-    return `has no dead-letter queue, so failing jobs keep retrying${which}, and its retention deletes jobs`;
-  if (info.deadLetterOnRetention || info.deadLetterOnExpiry || info.onExhausted === 'park') return undefined;
-  const hours = Number((info.retention / 3600).toPrecision(3));
-  return `deletes jobs that wait for ${hours} hours; set deadLetterOnRetention to keep them`;
-}
-
 export function hasDefaultRetry({ retry }: MessageQueueInfo): boolean {
   return retry?.delay === RETRY.delay && retry.backoff === RETRY.backoff && retry.maxDelay === RETRY.maxDelay;
 }

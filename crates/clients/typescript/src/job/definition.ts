@@ -13,6 +13,7 @@ import {
   invalid,
   textOf,
 } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import { Delivery } from '../message.js';
 import { around } from '../middleware.js';
 import { checkHandler } from '../queue.js';
@@ -20,9 +21,9 @@ import { type RetryOptions, encodeRetries } from '../retries.js';
 import { checkOnTimeout } from '../worker/calls.js';
 import { insteadOf } from '../worker/details.js';
 import { type Job, type JobContext, RunningJob, encodeValue } from './context.js';
-import { parseGuarded } from './integers.js';
+import { describeIssues } from './issues.js';
 import type { Attempt, JobQueue } from './queue.js';
-import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema, describe } from './sender.js';
+import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema } from './sender.js';
 import { startHandler } from './starts.js';
 import { testJob } from './testing.js';
 
@@ -40,7 +41,7 @@ const HANDLER_OPTIONS = [
 type ErrorClass = abstract new (...args: never) => unknown;
 
 export interface JobOptions extends RetryOptions {
-  /** Checks the JSON of the arguments at the sender and at the worker. The handler gets its output. */
+  /** Checks the JSON of the arguments at the sender and at the worker. The handler gets its output, and an error has its issues as `cause`. */
   schema?: StandardSchema | undefined;
   /** An error of any other class dead-letters the job at once. Timeouts, crashes and `RetryAfter` are still retried. */
   retryOn?: readonly ErrorClass[];
@@ -92,16 +93,13 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
 
   /** Runs the handler here, without a broker. Its arguments and result pass through JSON and the checks of a worker. */
   async run(args: Args, job: Job = testJob()): Promise<R> {
-    const { codec } = this.#queue.context.transport;
-    const body = this.encodeArgs(args);
-    return codec.decode((await this.#execute({ body, data: codec.decode(body) }, job)) ?? 'null') as R;
+    const data = fromJson(this.encodeArgs(args));
+    return fromJson((await this.#execute({ data }, job)) ?? 'null') as R;
   }
 
   async #execute(attempt: Attempt, job: Job): Promise<string | undefined> {
     const { name: queue, context } = this.#queue;
-    const { body = '' } = attempt;
-    const needsGuard = attempt.data !== undefined && context.transport.codec.mayRound(body);
-    const data = needsGuard ? parseGuarded('arguments', body) : attempt.data;
+    const { data } = attempt;
     const operation = { kind: 'job', queue, name: this.name, data, attributes: job.attributes, job } as const;
     try {
       const handle = (): unknown => this.#handle(attempt, data, job);
@@ -124,7 +122,7 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
     const { schema } = this.#options;
     if (!schema) return this.#start(attempt, body, job);
     return Promise.resolve(schema['~standard'].validate(body)).then((checked) => {
-      if (checked.issues) throw new DeadLetter(describe(checked.issues));
+      if (checked.issues) throw new DeadLetter(describeIssues(checked.issues, body), { cause: checked.issues });
       return this.#start(attempt, checked.value, job);
     });
   }

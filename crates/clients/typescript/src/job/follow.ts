@@ -4,6 +4,7 @@ import type { Readable } from 'node:stream';
 
 import { hasFakeTimers, sleep } from '../clock.js';
 import { LanewayError, UnavailableError, checkOptions, invalid, needsLevel9, textOf } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import { testMode } from '../testing/switches.js';
 import { type Transport, backoffMs, parseResponse } from '../transport.js';
 import type * as wire from '../wire.js';
@@ -44,7 +45,7 @@ export async function* follow(transport: Transport, id: string, options: FollowO
     throw invalid('after must be the id of an event');
   for await (const text of (await testMode.standIn?.events(id, after)) ?? texts(transport, id, () => after, signal)) {
     if (signal?.aborted) return;
-    const event = transport.codec.decode(text) as JobEvent;
+    const event = fromJson(text) as JobEvent;
     after = event.id;
     if (KINDS.includes(event.kind)) yield event;
     if (event.kind === 'end') return;
@@ -103,7 +104,7 @@ async function connect(
     const { statusCode, body } = response;
     if (statusCode === 200 && String(response.headers['content-type']).startsWith('text/event-stream'))
       return { body, leave };
-    if (parseResponse(statusCode, await body.text(), transport.codec) === undefined) return undefined;
+    if (parseResponse(statusCode, await body.text()) === undefined) return undefined;
     throw new Error('the response is no stream of events');
   } catch (cause) {
     if (signal?.aborted) return undefined;

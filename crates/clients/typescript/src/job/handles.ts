@@ -4,7 +4,6 @@ import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
 
 import { sleep } from '../clock.js';
-import type { Codec } from '../codec.js';
 import { JobError, LanewayError, NEEDS_UPGRADE, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
 import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
@@ -131,12 +130,10 @@ export class WorkflowHandle {
   /** Whether `start` found the workflow there already. */
   readonly duplicate: boolean;
   readonly #transport: Transport;
-  readonly #codec: Codec | undefined;
 
   /** @internal */
-  constructor(transport: Transport, id: string, duplicate = false, codec?: Codec) {
+  constructor(transport: Transport, id: string, duplicate = false) {
     this.id = checkName("a workflow's id", id);
-    this.#codec = codec;
     this.duplicate = duplicate;
     this.#transport = transport;
   }
@@ -169,11 +166,7 @@ export class WorkflowHandle {
     let cursor: string | undefined;
     do {
       const query = { state: options.state, limit: PAGE_SIZE, cursor };
-      const page = await this.#transport.call('GET /v1/workflows/{id}/steps/{step}/jobs', {
-        parameter,
-        query,
-        codec: this.#codec,
-      });
+      const page = await this.#transport.call('GET /v1/workflows/{id}/steps/{step}/jobs', { parameter, query });
       yield* page.jobs as JobStatus<R>[];
       cursor = page.nextCursor ?? undefined;
     } while (cursor);

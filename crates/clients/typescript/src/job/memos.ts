@@ -4,8 +4,8 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 
 import type { Codec } from '../codec.js';
 import { DeadLetter, invalid } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import { encodeValue } from './context.js';
-import { parseGuarded } from './integers.js';
 
 /** The broker's limits. */
 const KEYS_MAX = 1_000;
@@ -66,7 +66,7 @@ export class Memos {
       throw new DeadLetter(`the memo ${name} is beyond the limit of ${KEYS_MAX} for a job`);
     this.#used.add(key);
     const text = stored ? await this.#recall(stored) : await this.#call(key, call);
-    return this.#codec.mayRound(text) ? parseGuarded('memo', text) : this.#codec.decode(text);
+    return fromJson(text);
   }
 
   async #emit(value: unknown): Promise<void> {

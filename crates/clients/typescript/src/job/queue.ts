@@ -17,7 +17,7 @@ import { createDeadLetterQueue, createWithDefaults } from './defaults.js';
 export const KEEP_MS = 24 * 3_600_000;
 
 /** @internal */
-export type Attempt = Partial<Pick<Delivery<string>, 'body' | 'data' | 'scope'>>;
+export type Attempt = Partial<Pick<Delivery<string>, 'data' | 'scope'>>;
 
 /**
  * What a worker needs of a declared job.

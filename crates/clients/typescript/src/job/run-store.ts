@@ -1,8 +1,8 @@
 /** The memos and the output of one run of a job, on their way to and from the broker. */
 
 import { nextTurn, sleep } from '../clock.js';
-import { exactCodec } from '../codec.js';
 import { DeadLetter, LanewayError, Postpone, errorOf, needsLevel9, textOf } from '../errors.js';
+import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
 import { isTooLarge, sendSplitting } from '../split.js';
 import { testMode } from '../testing/switches.js';
@@ -103,10 +103,10 @@ export class RunStore implements Store {
     const { queue, receipt, job } = this.#delivery;
     const memos = new Map<string, StoredMemo>();
     for (let cursor: string | undefined, hasMore = Boolean(job?.memos); hasMore; hasMore = cursor !== undefined) {
-      const request = { parameter: queue, body: { receipt, ...(cursor && { cursor }) }, codec: exactCodec };
+      const request = { parameter: queue, body: { receipt, ...(cursor && { cursor }) } };
       const page = await this.#retry(() => this.#transport.request('POST /v1/queues/{id}/memos', request));
       for (const { key, value, output } of page.memos)
-        memos.set(key, { text: exactCodec.encode(value ?? null), output: output ?? [] });
+        memos.set(key, { text: toJson(value ?? null), output: output ?? [] });
       cursor = page.nextCursor ?? undefined;
     }
     return memos;

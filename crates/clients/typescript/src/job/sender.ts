@@ -1,7 +1,8 @@
 /** How to send a named job. */
 
 import type { Codec } from '../codec.js';
-import { LanewayError, checkName, checkOptions, invalid } from '../errors.js';
+import { InvalidRequestError, LanewayError, checkName, checkOptions, invalid } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import { RawJson, toJson } from '../json.js';
 import type { Sent } from '../producer.js';
 import { toSeconds } from '../queue.js';
@@ -10,16 +11,11 @@ import type { MessageSendOptions } from '../send-options.js';
 import { testMode } from '../testing/switches.js';
 import { JobCall, type JobCallOptions } from './call.js';
 import { JobHandle } from './handles.js';
+import { type Issue, describeIssues } from './issues.js';
 import { type JobQueue, KEEP_MS, withQueues } from './queue.js';
 
-const ISSUES_SHOWN_MAX = 10;
 /** @internal */
 export const DECLARE_OPTIONS = ['schema', 'maxAttempts', 'backoff'] as const;
-
-interface Issue {
-  readonly message: string;
-  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
-}
 
 type Validated<T> = { readonly value: T; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
 
@@ -97,26 +93,19 @@ export class JobSender<Args = unknown, R = unknown> {
     // The other libraries expect an object of named arguments.
     if (args === undefined) return '{}';
     // A schema restores or rejects what JSON has changed, so there is nothing to warn of.
-    return this.#schema ? toJson(args, { bigints: this.#codec.bigints }) : this.#codec.encode(args);
+    return this.#schema ? toJson(args) : this.#codec.encode(args);
   }
 
   /** Checks what the worker will see. It returns a promise only if the schema does. */
   #validate(json: string): Promise<void> | void {
     const check = ({ issues }: Validated<unknown>): void => {
-      if (issues) throw invalid(`job ${JSON.stringify(this.name)}: ${describe(issues)}`);
+      if (!issues) return;
+      const text = `job ${JSON.stringify(this.name)}: ${describeIssues(issues, fromJson(json))}`;
+      throw new InvalidRequestError(text, { code: 'invalid_argument', cause: issues });
     };
-    const checked = this.#schema?.['~standard'].validate(this.#codec.decode(json));
+    const checked = this.#schema?.['~standard'].validate(fromJson(json));
     return checked && ('then' in checked ? checked.then(check) : check(checked));
   }
-}
-
-/** @internal */
-export function describe(issues: readonly Issue[]): string {
-  const texts = issues.slice(0, ISSUES_SHOWN_MAX).map(({ message, path = [] }) => {
-    const field = Array.from(path, (part) => String(typeof part === 'object' ? part.key : part)).join('.');
-    return field ? `${field}: ${message}` : message;
-  });
-  return `invalid arguments: ${texts.join('; ')}`;
 }
 
 function namedAttributes(name: string, attributes: Record<string, string> | undefined): Record<string, string> {

@@ -1,11 +1,16 @@
 /** Lets a test run a job without a broker. */
 
-import { exactCodec } from '../codec.js';
+import { Codec } from '../codec.js';
 import { checkOptions, invalid, printable } from '../errors.js';
+import { fromJson } from '../from-json.js';
+import { toJson } from '../json.js';
 import { lineOf } from '../worker/job-log.js';
 import type { JobCall } from './call.js';
 import { type Job, type JobContext, encodeProgress, keyedCalls } from './context.js';
 import { Memos, type Store } from './memos.js';
+
+/** A test's job does not warn of values that change. */
+const QUIET = new Codec(() => undefined);
 
 export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'log' | 'results' | 'add'>> {
   /** What `job.results` returns for each step. */
@@ -51,7 +56,7 @@ export function testJob(
   const { results = {}, ...given } = fields;
   const logged: string[] = [];
   const stored: Stored = { memos: { ...fields.memos }, emitted: [] };
-  const memos = new Memos(inMemory(stored), exactCodec);
+  const memos = new Memos(inMemory(stored), QUIET);
   let hasWarned = false;
   const warn = (why: string): void => {
     if (!hasWarned) console.warn(`laneway: a test job ${printable(why)}`);
@@ -75,7 +80,7 @@ export function testJob(
     log: (text) => void logged.push(lineOf(text)),
     progress(value) {
       // A test job has no client, so it takes what any client would.
-      if (encodeProgress(exactCodec, value, warn) !== undefined) Object.assign(job, { lastProgress: value });
+      if (encodeProgress(QUIET, value, warn) !== undefined) Object.assign(job, { lastProgress: value });
     },
     results: <R>(step: string) =>
       Object.hasOwn(results, step)
@@ -96,16 +101,14 @@ export function testJob(
 }
 
 function inMemory({ memos, emitted }: Stored): Store {
-  const given = new Map(
-    Object.entries(memos).map(([key, value]) => [key, { text: exactCodec.encode(value), output: [] }]),
-  );
+  const given = new Map(Object.entries(memos).map(([key, value]) => [key, { text: toJson(value), output: [] }]));
   return {
     nextPlace: 0,
     check: () => undefined,
     fail: (error) => error as Error,
     load: () => Promise.resolve(given),
     add(list, text) {
-      const { key, value } = exactCodec.decode(text) as { key: string; value: unknown };
+      const { key, value } = fromJson(text) as { key: string; value: unknown };
       if (list === 'memos') memos[key] = value;
       else emitted.push(value);
       return undefined;

@@ -17,7 +17,7 @@ import { type Observer, workerBackoffMs } from '../worker/outcomes.js';
 import type { Receive, Received } from '../worker/source.js';
 import { SuspectGate } from '../worker/suspects.js';
 import { RunningJob } from './context.js';
-import { deletionRisk, hasDefaultRetry } from './defaults.js';
+import { hasDefaultRetry } from './defaults.js';
 import { type Declared, type JobQueue, isForbidden, isMissingQueue } from './queue.js';
 import { putSchedules, reportStaleSchedules } from './schedules.js';
 import { Starts } from './starts.js';
@@ -72,6 +72,7 @@ export function createJobWorker(
       delivery.outlastsOutage = startsOnce && canEnd && isIndependent;
       // Another expiry would make it a suspect. A release would free its place in a limit, or let it start twice.
       delivery.defersAtStop = Boolean(delivery.job?.expiries) && !startsOnce && !queue.limitsInFlight;
+      delivery.isExclusive ||= queue.limitsInFlight;
       const result = await execute(job, delivery, job.timeoutMs ?? timeoutMs);
       if (delivery.job) delivery.result = result;
     } catch (error) {
@@ -109,10 +110,10 @@ export function inThisProcess({ context }: JobQueue, options: WorkOptions = {}):
     const running = new RunningJob(context.transport, job, delivery, (progress) => (delivery.progress = progress));
     if (timeoutMs !== undefined) command.health?.noteCall(delivery, timeoutMs);
     const result = job.execute(delivery, running);
-    const waits = (job.onTimeout ?? options.onTimeout) === 'wait';
+    const onTimeout = job.onTimeout ?? options.onTimeout;
     return timeoutMs === undefined
       ? result
-      : withTimeout(result, [delivery], { ms: timeoutMs, waits, warn: context.warn });
+      : withTimeout(result, [delivery], { ms: timeoutMs, onTimeout, warn: context.warn });
   };
 }
 
@@ -205,8 +206,12 @@ class JobSource extends MessageSource {
     this.#sentLimits = new Map(limits);
     await putSchedules(this.#queue);
     await reportStaleSchedules(this.#queue, this.#options.prunesSchedules);
-    const risk = info && deletionRisk(info, !info.redrive && (await hasOwnLimits(context.transport)));
-    if (risk) context.warn(`the queue ${JSON.stringify(this.queue)} ${risk}`);
+    if (info && !info.redrive) {
+      const which = (await hasOwnLimits(context.transport)) ? ' unless they were sent with maxAttempts' : '';
+      context.warn(
+        `the queue ${JSON.stringify(this.queue)} has no dead-letter queue, so failing jobs keep retrying${which}`,
+      );
+    }
     this.#isPrepared = true;
   }
 

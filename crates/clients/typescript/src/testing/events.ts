@@ -1,6 +1,6 @@
 /** The memos, output and events of a job in a test mode. */
 
-import { exactCodec } from '../codec.js';
+import { toJson } from '../json.js';
 import type * as wire from '../wire.js';
 
 /** @internal */
@@ -11,7 +11,7 @@ export class Events {
   readonly texts: string[] = [];
 
   add(kind: string, fields: object): void {
-    this.texts.push(exactCodec.encode({ id: String(this.texts.length + 1), kind, ...fields }));
+    this.texts.push(toJson({ id: String(this.texts.length + 1), kind, ...fields }));
   }
 
   append({ memos, output }: wire.JobAppend): void {

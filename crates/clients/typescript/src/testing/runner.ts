@@ -2,8 +2,8 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { exactCodec } from '../codec.js';
 import { DeadLetter, LanewayError, Postpone, Sleep } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import { maxAttemptsOf } from '../job/context.js';
 import { ATTEMPTS } from '../job/defaults.js';
 import type { Declared, JobQueue } from '../job/queue.js';
@@ -149,12 +149,11 @@ function noteFailure(sent: Entry['sent'], error: unknown, maxAttempts: number): 
 
 async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<void> {
   const { sent, body, workflow, step, events } = entry;
-  const { codec } = queue.context.transport;
-  const progress = entry.progress === undefined ? undefined : codec.decode(entry.progress);
+  const progress = entry.progress === undefined ? undefined : fromJson(entry.progress);
   const wake = {
     sleeps: entry.sleeps,
     woken: entry.signal !== undefined,
-    signal: codec.decode(entry.signal ?? 'null'),
+    signal: fromJson(entry.signal ?? 'null'),
   };
   entry.hasUnseenWake = false;
   const record = {
@@ -171,7 +170,7 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     {
       ...sent,
       body,
-      data: codec.decode(body),
+      data: fromJson(body),
       attempt: ++sent.attempts,
       job: record,
       keepsLog: true,
@@ -184,7 +183,7 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
   sent.state = 'running';
   try {
     entry.result = await inThisProcess(queue)(job, delivery, job.timeoutMs);
-    sent.result = codec.decode(entry.result ?? 'null');
+    sent.result = fromJson(entry.result ?? 'null');
   } catch (error) {
     state = noteFailure(sent, error, maxAttemptsOf(job, delivery) ?? ATTEMPTS);
     if (error instanceof Sleep) entry.sleeps = (entry.sleeps ?? 0) + 1;
@@ -194,7 +193,7 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     }
   }
   entry.progress = delivery.progress ?? entry.progress;
-  if (delivery.progress) events.add('progress', { value: exactCodec.decode(delivery.progress) });
+  if (delivery.progress) events.add('progress', { value: fromJson(delivery.progress) });
   if (delivery.log) {
     const { lines = [], dropped = 0 } = entry.log ?? {};
     const added = delivery.log.lines.map(({ atMs, text }) => ({

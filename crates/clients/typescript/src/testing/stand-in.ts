@@ -1,7 +1,7 @@
 /** Responds to a client's requests in place of a broker, so that a test's messages pass through the real encoding. */
 
-import { type Codec, exactCodec } from '../codec.js';
 import { LanewayError, errorOf, textOf } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import type { JobQueue } from '../job/queue.js';
 import { toJson } from '../json.js';
 import type * as wire from '../wire.js';
@@ -70,17 +70,17 @@ export class StandIn {
   }
 
   /** Returns the JSON text of the response, or nothing if the broker of `redirect` should respond. */
-  respond(route: keyof wire.Routes, request: Request, codec: Codec): string | undefined {
+  respond(route: keyof wire.Routes, request: Request): string | undefined {
     const [name = '', step = ''] = [request.parameter ?? []].flat();
-    const body = typeof request.body === 'string' ? exactCodec.decode(request.body) : request.body;
+    const body = typeof request.body === 'string' ? fromJson(request.body) : request.body;
     const [entry, flow] = [this.store.jobs.get(name), this.store.flows.get(name)];
     const response =
       (entry && jobResponse(route, entry, body)) ??
       (route === 'GET /v1/queues/{id}/unique-job' ? this.#findJob(name, request) : undefined) ??
-      (flow && this.#flowResponse(route, flow, step, { ...request, body }, codec)) ??
+      (flow && this.#flowResponse(route, flow, step, { ...request, body })) ??
       this.#runResponse(route, body) ??
-      this.#sendResponse(route, name, body, codec);
-    if (response) return toJson(response, { bigints: true });
+      this.#sendResponse(route, name, body);
+    if (response) return toJson(response);
     if (testMode.redirect) return undefined;
     throw new LanewayError(`this test mode takes only sends, so ${route} needs startBroker({ redirect: true })`, {
       code: 'test_mode',
@@ -118,22 +118,20 @@ export class StandIn {
     return { results };
   }
 
-  #sendResponse(route: keyof wire.Routes, queue: string, body: unknown, codec: Codec): object | undefined {
+  #sendResponse(route: keyof wire.Routes, queue: string, body: unknown): object | undefined {
     const push = ({ queue, partition, payload, headers, transactionId }: Push): ReturnType<Store['add']> => {
       const message = {
-        body: exactCodec.encode(payload),
+        body: toJson(payload),
         groupId: partition,
         attributes: headers,
         dedupId: transactionId,
       };
-      return this.store.add(queue ?? '', message, codec);
+      return this.store.add(queue ?? '', message);
     };
     switch (route) {
       case 'POST /v1/queues/{id}/messages':
       case 'POST /v1/topics/{topic}/messages': {
-        const added = (body as { messages: wire.SendMessage[] }).messages.map((each) =>
-          this.store.add(queue, each, codec),
-        );
+        const added = (body as { messages: wire.SendMessage[] }).messages.map((each) => this.store.add(queue, each));
         const messages = added.map(({ entry: { sent, isJob }, duplicate }) => {
           return { messageId: sent.id, duplicate, jobId: isJob ? sent.id : undefined };
         });
@@ -151,24 +149,18 @@ export class StandIn {
           });
         for (const operation of operations ?? []) {
           if (operation.type === 'push') push(operation);
-          else if (operation.message) this.store.add(operation.queue ?? '', operation.message, codec);
+          else if (operation.message) this.store.add(operation.queue ?? '', operation.message);
         }
         return { success: true };
       }
       case 'POST /v1/workflows':
-        return statusOfFlow(this.store.addFlow(body as wire.WorkflowRequest, codec));
+        return statusOfFlow(this.store.addFlow(body as wire.WorkflowRequest));
       default:
         return undefined;
     }
   }
 
-  #flowResponse(
-    route: keyof wire.Routes,
-    flow: Flow,
-    step: string,
-    request: Request,
-    codec: Codec,
-  ): object | undefined {
+  #flowResponse(route: keyof wire.Routes, flow: Flow, step: string, request: Request): object | undefined {
     switch (route) {
       case 'GET /v1/workflows/{id}':
         return statusOfFlow(flow);
@@ -184,7 +176,7 @@ export class StandIn {
         return { jobs: jobs.filter((job) => !state || job.state === state) };
       }
       case 'POST /v1/workflows/{id}/steps/{step}/jobs':
-        return { jobs: this.store.addToStep(flow, step, (request.body as { jobs: wire.WorkflowJob[] }).jobs, codec) };
+        return { jobs: this.store.addToStep(flow, step, (request.body as { jobs: wire.WorkflowJob[] }).jobs) };
       default:
         return undefined;
     }
@@ -197,7 +189,7 @@ function jobResponse(route: keyof wire.Routes, entry: Entry, body: unknown): obj
     entry.sent.state = 'cancelled';
   } else if (route === 'POST /v1/jobs/{id}/wake') {
     if (hasEnded(entry.sent.state)) throw errorOf('job_ended', `the job has ended as ${entry.sent.state}`, 409);
-    entry.signal = exactCodec.encode((body as wire.WakeRequest).signal);
+    entry.signal = toJson((body as wire.WakeRequest).signal);
     entry.hasUnseenWake = true;
   } else if (route !== 'GET /v1/jobs/{id}') {
     return undefined;
@@ -211,7 +203,7 @@ function* eventsOf(entry: Entry, after: string | null | undefined): Generator<st
   const { id, state, result, error, reason } = statusOfJob(entry);
   if (!hasEnded(state)) throw endlessWait(id);
   const outcome = state === 'succeeded' ? { result } : { error: error ?? undefined, reason: reason ?? undefined };
-  yield exactCodec.encode({ id: 'end', kind: 'end', state, ...outcome });
+  yield toJson({ id: 'end', kind: 'end', state, ...outcome });
 }
 
 function endlessWait(id: string): LanewayError {
@@ -231,8 +223,8 @@ function statusOfJob(entry: Entry): wire.Job {
     ...{ id, messageId: id, queue, name, state, attempts, sentAt, workflow, step },
     ...(isSleeping(entry) && { sleeping: true }),
     ...(entry.log && { log: entry.log }),
-    result: exactCodec.decode(result ?? 'null'),
-    progress: exactCodec.decode(progress ?? 'null'),
+    result: fromJson(result ?? 'null'),
+    progress: fromJson(progress ?? 'null'),
     error: error === undefined ? null : textOf(error),
     reason: state === 'failed' ? 'deadLettered' : null,
   };

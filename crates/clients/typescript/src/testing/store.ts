@@ -2,8 +2,8 @@
 
 import { randomUUID } from 'node:crypto';
 
-import type { Codec } from '../codec.js';
 import { errorOf } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import type * as wire from '../wire.js';
 import { Events } from './events.js';
 
@@ -38,7 +38,7 @@ export interface Entry {
   readonly events: Events;
   readonly workflow?: string;
   readonly step?: string;
-  /** JSON text, so that each client reads it with its own codec. */
+  /** JSON text, so that each reader gets its own copy. */
   result?: string | undefined;
   progress?: string | undefined;
   log?: wire.JobLog;
@@ -66,17 +66,17 @@ export class Store {
   /** The latest message with each deduplication key. */
   readonly #keyed = new Map<string, Entry>();
 
-  add(queue: string, message: wire.SendMessage, codec: Codec): { entry: Entry; duplicate: boolean } {
+  add(queue: string, message: wire.SendMessage): { entry: Entry; duplicate: boolean } {
     const { jobId, dedupId, uniqueKey, groupId } = message;
     const key = (dedupId ?? uniqueKey) ? JSON.stringify([queue, groupId, dedupId, uniqueKey]) : undefined;
     const first = jobId ? this.jobs.get(jobId) : this.#keyed.get(key ?? '');
     if (first && !(uniqueKey && hasEnded(first.sent.state))) return { entry: first, duplicate: true };
-    const entry = this.#insert(queue, message, codec, { isJob: Boolean(message.keep) });
+    const entry = this.#insert(queue, message, { isJob: Boolean(message.keep) });
     if (key) this.#keyed.set(key, entry);
     return { entry, duplicate: false };
   }
 
-  addFlow({ key, groupId, steps, keep, timeout, onFailure }: wire.WorkflowRequest, codec: Codec): Flow {
+  addFlow({ key, groupId, steps, keep, timeout, onFailure }: wire.WorkflowRequest): Flow {
     const first = key
       ? [...this.flows.values()].find((flow) => flow.key === key && flow.groupId === groupId)
       : undefined;
@@ -98,11 +98,11 @@ export class Store {
       }),
     };
     this.flows.set(flow.id, flow);
-    for (const { name, jobs = [] } of steps) this.addToStep(flow, name, jobs, codec);
+    for (const { name, jobs = [] } of steps) this.addToStep(flow, name, jobs);
     return flow;
   }
 
-  addToStep(flow: Flow, name: string, jobs: readonly wire.WorkflowJob[], codec: Codec): wire.AddedJob[] {
+  addToStep(flow: Flow, name: string, jobs: readonly wire.WorkflowJob[]): wire.AddedJob[] {
     const step = stepOf(flow, name);
     if (hasEnded(step.state)) throw errorOf('conflict', `the step ${JSON.stringify(name)} has ended`, 409);
     return jobs.map(({ queue, key, ...message }) => {
@@ -110,7 +110,7 @@ export class Store {
       const first = this.#keyed.get(place);
       if (first) return { id: first.sent.id, duplicate: true };
       const kind = { isJob: true, workflow: flow.id, step: name };
-      const entry = this.#insert(queue, { ...message, groupId: flow.groupId }, codec, kind);
+      const entry = this.#insert(queue, { ...message, groupId: flow.groupId }, kind);
       if (step.state === 'waiting') entry.sent.state = 'waiting';
       this.#keyed.set(place, entry);
       step.jobs.push(entry);
@@ -121,14 +121,13 @@ export class Store {
   #insert(
     queue: string,
     { body, attributes = {}, groupId, ...options }: wire.SendMessage,
-    codec: Codec,
     kind: Pick<Entry, 'isJob' | 'workflow' | 'step'>,
   ): Entry {
     const sent: Entry['sent'] = {
       id: options.jobId ?? randomUUID(),
       queue,
       name: attributes.job,
-      data: codec.decode(body),
+      data: fromJson(body),
       lane: groupId ?? undefined,
       attributes,
       options,

@@ -18,7 +18,6 @@ export type Failed = { readonly thrown: unknown } | undefined;
 /** The worker's side. As there, a `Batch` is one lane's messages from one receive. */
 export interface BatcherHost<R> {
   readonly ready: ReadonlySet<Batch<R>>;
-  readonly decode: (body: string) => unknown;
   claim(): Batch<R> | undefined;
   /** What to wait for, if anything, before the next call. */
   pause(): Promise<unknown> | undefined;
@@ -104,7 +103,7 @@ export class Batcher<R> {
 
   /** The last call may have changed the message, and may still do so if it has timed out. */
   #restore(item: Item<R>): void {
-    item.batch.deliveries[item.index] = deliveryOf(item).copy(this.#host.decode);
+    item.batch.deliveries[item.index] = deliveryOf(item).copy();
   }
 
   async #call(part: Item<R>[]): Promise<Failed> {

@@ -8,8 +8,8 @@ const RUNS_ON_MS = 1_000;
 
 export interface Timeout {
   readonly ms: number;
-  /** Whether the call lasts until a cancelled handler ends, which may be never. */
-  readonly waits?: boolean;
+  /** With `wait`, the call lasts until a cancelled handler ends, which may be never. */
+  readonly onTimeout: 'retry' | 'wait' | undefined;
   readonly warn: (text: string) => void;
 }
 
@@ -23,12 +23,13 @@ export function withTimeout<T>(
   deliveries: readonly Delivery<unknown>[],
   timeout: Timeout,
 ): Promise<Awaited<T>> {
-  const { ms, waits, warn } = timeout;
+  const { ms, onTimeout, warn } = timeout;
   return new Promise((resolve, reject) => {
     let error: Error | undefined;
     let timer = setTimeout(() => {
       if (deliveries.some((delivery) => delivery.transaction || delivery.isStarting)) return;
       error = new LanewayError(`the handler timed out after ${ms} ms`, { code: 'handler_timeout' });
+      const waits = onTimeout ? onTimeout === 'wait' : deliveries.some(({ isExclusive }) => isExclusive);
       if (!waits) reject(error);
       for (const delivery of deliveries) delivery.cancel(error);
       const first = deliveries[0] as Delivery<unknown>;

@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { type LanewayError, NotFoundError } from '../errors.js';
+import { fromJson } from '../from-json.js';
 import { Delivery } from '../message.js';
 import { remember } from '../remember.js';
 import { isTooLarge, sendSplitting } from '../split.js';
@@ -424,7 +425,7 @@ export class MessageSource implements Source<string> {
 
   #decode(body: string): unknown {
     try {
-      return this.#transport.codec.decode(body);
+      return fromJson(body);
     } catch {
       return undefined;
     }

@@ -126,6 +126,7 @@ export function toBatches<R>(deliveries: readonly Delivery<R>[], isOrdered: bool
   const lanes = new Map<string, Batch<R>>();
   for (const delivery of deliveries) {
     const lane = isOrdered ? delivery.lane : undefined;
+    delivery.isExclusive = lane !== undefined || delivery.job?.unique === true;
     const known = lane === undefined ? undefined : lanes.get(lane);
     if (known) {
       known.deliveries.push(delivery);

@@ -1,4 +1,4 @@
-// Its client reads large integers exactly.
+// Its job computes with a large integer.
 import { Client } from 'laneway';
 
-new Client({ bigints: true }).messageQueue(process.env.QUEUE).job('next', ({ id }) => id + 1n);
+new Client().messageQueue(process.env.QUEUE).job('next', ({ id }) => id + 1n);

@@ -1,4 +1,5 @@
 // Jobs for the tests of an operator's flags.
+import { executionAsyncId } from 'node:async_hooks';
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -85,6 +86,32 @@ queue.job('connect', async (_, job) => {
   return job.attempt;
 });
 queue.job('forget', () => (void new Promise((_, reject) => commands.push(reject)), appears(GO)), { maxAttempts: 1 });
+
+// The promise of `then` is its job's, although the query's connection rejects it.
+const query = { then: (_, reject) => commands.push(reject) };
+queue.job('query', () => (void Promise.resolve().then(() => query), appears(GO)), { maxAttempts: 1 });
+queue.job('awaits', async () => (await null, executionAsyncId()));
+
+queue.job('stray', () => void appears(GO).then(() => Promise.reject(new Error('stray'))));
+queue.job('pid', () => process.pid);
+queue.job(
+  'outlive',
+  async (_, job) => {
+    job.progress(process.pid);
+    void Promise.reject(new Error('forgotten'));
+    await once(job.signal, 'abort');
+    await appears(`${GO}-later`);
+    // This reaches the broker only if the attempt still has its lease.
+    job.progress('runs on');
+    await appears(GO);
+  },
+  { maxAttempts: 1 },
+);
+queue.job('later-job', async (_, job) => {
+  job.progress('started');
+  await appears(`${GO}-later`);
+  return job.attempt;
+});
 
 const held = [];
 queue.job(

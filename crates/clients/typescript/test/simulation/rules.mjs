@@ -38,7 +38,9 @@ export function* checkStart(job, data, earlier) {
   if (data.price !== 5) yield `rule 3: its price is ${data.price}`;
   const isFree = ({ gaveBack, signal }) => gaveBack || (job.limit > 1 && signal.aborted);
   if (job.name && earlier.filter((run) => !isFree(run)).length >= job.limit) yield 'rule 5: it starts too often';
-  if (job.onTimeout === 'wait' && earlier.some((run) => run.isRunning() && !run.lease.excuse))
+  // Only a job's record tells a worker of a unique key.
+  const waits = job.onTimeout ? job.onTimeout === 'wait' : job.key === 'group' || (job.key && job.name);
+  if (waits && earlier.some((run) => run.isRunning() && !run.lease.excuse))
     yield 'it runs beside a handler that it should wait for';
 }
 

@@ -115,7 +115,7 @@ export class World {
       ...job,
       name: plan.options?.size ? undefined : [job.does, ...Object.entries(job.declared ?? {}).flat()].join('-'),
       limit: job.maxAttempts ?? job.declared?.maxAttempts ?? 10,
-      onTimeout: job.declared?.onTimeout,
+      onTimeout: job.declared?.onTimeout ?? plan.options?.onTimeout,
     }));
     this.broker = new Broker(this.clock, jobs, (lease, verb) => this.#onEnd(lease, verb));
     this.broker.canWatch = plan.canWatch ?? true;
