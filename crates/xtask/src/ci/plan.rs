@@ -1,6 +1,8 @@
 //! Chooses what the release check still has to run, and records what passes.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
@@ -11,6 +13,9 @@ use super::steps::RELEASE;
 use super::{CiArgs, Phase, Program, Report, Step, chosen};
 use crate::repo::say;
 use crate::{flood, mutants, release};
+
+/// The day in UTC on which this run began.
+static TODAY: LazyLock<u64> = LazyLock::new(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / 86_400);
 
 #[derive(Args, Debug)]
 pub(crate) struct ReleaseArgs {
@@ -156,7 +161,16 @@ pub(super) fn run((step, parts): &Planned) -> Result<Vec<Report>> {
 
 impl Step {
     pub(super) fn parts(&self, tree: &Tree) -> Result<Vec<Part>> {
-        let mut hash = tree.hash(self.inputs, &format!("{:?}", self.program))?;
+        self.parts_on(tree, *TODAY)
+    }
+
+    fn parts_on(&self, tree: &Tree, day: u64) -> Result<Vec<Part>> {
+        let mut command = format!("{:?}", self.program);
+        // Advisories are published without any change to the tree.
+        if self.name == "advisories" {
+            command += &format!(" on day {day}");
+        }
+        let mut hash = tree.hash(self.inputs, &command)?;
         if let Some(task) = self.task() {
             hash = tree.hash(Inputs::Task(task), &hash)?;
         }
@@ -216,7 +230,7 @@ mod tests {
             let plan = voided(&tree, Path::new(path)).unwrap();
             Vec::from_iter(plan.iter().map(|(step, _)| step.name)).join(" ")
         };
-        let rust = "dist licenses build test platforms clippy";
+        let rust = "dist licenses advisories build test platforms clippy";
         assert_eq!(steps("crates/xtask/src/tidy.rs"), rust);
         for test in [
             "laneway-core/src/partition/messages/tests.rs",
@@ -226,12 +240,20 @@ mod tests {
         }
         assert_eq!(
             steps("crates/clients/python/tests/test_waits.py"),
-            "dist licenses build test older-celery frameworks faults rotations workers any-language"
+            "dist licenses advisories build test older-celery frameworks faults rotations workers any-language"
         );
         assert_eq!(steps("chaos-tests/flood"), format!("{rust} flood"));
-        assert_eq!(steps("docs/adr"), "licenses test");
+        assert_eq!(steps("docs/adr"), "licenses advisories test");
         let of_the_engine = steps("crates/laneway-core/src/lib.rs");
         assert_eq!(of_the_engine.split(' ').count(), RELEASE.len());
+    }
+
+    #[test]
+    fn only_the_pass_of_advisories_ends_with_the_day() {
+        let tree = Tree::read().unwrap();
+        let expires = |step: &&Step| step.parts_on(&tree, 1).unwrap() != step.parts_on(&tree, 2).unwrap();
+        let expiring = Vec::from_iter(RELEASE.iter().filter(expires).map(|step| step.name));
+        assert_eq!(expiring, ["advisories"]);
     }
 
     #[test]

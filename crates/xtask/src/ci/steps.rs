@@ -139,6 +139,8 @@ pub(super) const RELEASE: &[Step] = &[
     Step::new("dist", Package, Release("dist --check")).reading(CODE),
     // It takes seconds, and the packages carry these licences.
     Step::new("licenses", Source, Xtask("licenses")),
+    // Its pass lasts only until the end of the day.
+    Step::new("advisories", Source, Xtask("advisories")),
     BUILD,
     Step::new("test", Heavy, FullTest("--no-fail-fast")).reading(MANUAL),
     Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(LIBRARIES),
