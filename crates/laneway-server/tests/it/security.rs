@@ -151,7 +151,7 @@ async fn sighup_reloads_the_jwt_key_and_the_log_level() {
     broker.wait_for_log("reloaded keys and log level");
     let (address, token) = (
         broker.url.replace("http://127.0.0.1", "localhost"),
-        admin_token("k") + "\r",
+        admin_token("k", None) + "\r",
     );
     assert!(
         !output(&["ctl", "--url", &address, "queue", "list"])

@@ -26,9 +26,9 @@ async fn start() -> (Broker, String) {
     (broker, operator)
 }
 
-fn jwt(subject: &str, role: &str, lifetime_seconds: i64) -> String {
+fn jwt(subject: &str, roles: &str, lifetime_seconds: i64) -> String {
     let exp = get_current_timestamp().saturating_add_signed(lifetime_seconds);
-    let claims = json!({"sub": subject, "role": role, "exp": exp});
+    let claims = json!({"sub": subject, "roles": Vec::from_iter(roles.split(',')), "exp": exp});
     let key = EncodingKey::from_secret(SECRET.as_bytes());
     let token = encode(&Header::default(), &claims, &key).unwrap();
     format!("authorization: Bearer {token}\r\n")
@@ -96,10 +96,13 @@ async fn repeated_key_reveals_only_the_callers_own_job() {
     let callers = [
         [first_key.clone(), first_key, second_key],
         // A renewed token has the same subject.
-        [("ada", 3_600), ("ada", 7_200), ("bob", 3_600)].map(|(sub, left)| jwt(sub, "producer", left)),
+        [("ada", 3_600), ("ada", 7_200), ("bob", 3_600)]
+            .map(|(sub, left)| jwt(sub, "producer,consumer", left)),
     ];
+    // A transaction also needs the permission to settle.
+    let routes: [&[&str]; 2] = [&["jobs", "messages"], &["jobs", "messages", "transaction"]];
     for (at, [sender, same, other]) in callers.iter().enumerate() {
-        for route in ["jobs", "messages", "transaction"] {
+        for route in routes[at] {
             for field in ["uniqueKey", "dedupId"] {
                 let value = &format!("{at}-{route}-{field}");
                 let job = &send_by(broker, sender, route, (field, value)).await;
