@@ -4,20 +4,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use laneway_core::time::WallTime;
+use laneway_node::internal::times::{self, Purpose};
 
 /// Parses an RFC 3339 time. It must name its offset, because a guessed zone would restore the wrong hour.
 pub fn parse_time(text: &str) -> Result<WallTime, String> {
-    let upper = text.trim().to_ascii_uppercase();
-    // `date` and PostgreSQL put a space before the zone.
-    let normal = match upper.strip_suffix("UTC") {
-        Some(rest) => format!("{}Z", rest.trim_end()),
-        None => upper.replace(" +", "+").replace(" -", "-").replace(" Z", "Z"),
-    };
-    let time: Timestamp = normal.parse().map_err(|_| {
-        "expected a date and time with Z or an offset, such as 2026-12-27T09:14:00Z or 2026-12-27T10:14:00+01:00"
-    })?;
-    let micros = u64::try_from(time.as_microsecond()).map_err(|_| "the time is before 1970")?;
-    Ok(WallTime(micros))
+    match times::time(text, Purpose::Action).map_err(|why| format!("it {why}"))? {
+        WallTime(0) => Err("the time is not after the start of 1970".to_owned()),
+        time => Ok(time),
+    }
 }
 
 /// RFC 3339 in UTC, with milliseconds.

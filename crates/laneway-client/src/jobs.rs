@@ -45,7 +45,7 @@ impl DeleteRecordsQuery {
         push_query(
             &mut path,
             "olderThan",
-            &whole_seconds(self.older_than).to_string(),
+            &format!("{}s", whole_seconds(self.older_than)),
         );
         push_given(
             &mut path,

@@ -1,6 +1,6 @@
 // Confirms the changes that a view offers, and sends them to the public API.
 
-import { inBatches } from './batches.mjs';
+import { inBatches, unsearchedNote } from './batches.mjs';
 import { all } from './dom.mjs';
 import { bodyOf, fill } from './form.mjs';
 import { navigate, refresh, shownProject } from './navigation.mjs';
@@ -118,10 +118,10 @@ async function confirmBatches(action, content) {
   });
   toast.textContent = toast.className = '';
   if (counted.stopped || !isWanted()) return;
-  if (!counted.newestAt) throw new Error(action.ifNone);
+  if (!counted.newestAt) throw new Error([action.ifNone, unsearchedNote(counted.unsearched)].filter(Boolean).join('. '));
   const until = counted.newestAt;
   fill(form, {}, counted);
-  form.addEventListener('submit', () => submitBatches(action, form, until, counted.matched));
+  form.addEventListener('submit', () => submitBatches(action, form, until, counted));
   dialog.replaceChildren(form);
   dialog.showModal();
 }
@@ -131,9 +131,9 @@ async function confirmBatches(action, content) {
  * @param {Action} action
  * @param {HTMLFormElement} form
  * @param {string} until
- * @param {number} count
+ * @param {{matched: number, unsearched: number}} counted
  */
-async function submitBatches(action, form, until, count) {
+async function submitBatches(action, form, until, { matched: count, unsearched }) {
   const [button] = all('[type=submit]', HTMLButtonElement, form);
   const [bar] = all('progress', HTMLProgressElement, form);
   button.disabled = true;
@@ -147,7 +147,8 @@ async function submitBatches(action, form, until, count) {
       return form.isConnected && dialog.open;
     });
     const rest = stopped ? ', and then stopped' : '. The others had changed meanwhile or could not be changed';
-    say(summary(done) + (done < count ? rest : ''), stopped ? 'bad' : 'good');
+    const sentences = [summary(done) + (done < count ? rest : ''), unsearchedNote(unsearched)];
+    say(sentences.filter(Boolean).join('. '), stopped || unsearched ? 'bad' : 'good');
   } catch (error) {
     say(`${summary(doneSoFar)}, and then failed: ${messageOf(error)}`, 'bad');
   }

@@ -3,7 +3,7 @@
 import { shownProject } from './navigation.mjs';
 import { request } from './session.mjs';
 
-/** @typedef {{matched: number, done: number, newestAt: string | null}} Total */
+/** @typedef {{matched: number, done: number, unsearched: number, newestAt: string | null}} Total */
 
 /**
  * @param {string} path It may have a query, to which `parameters` are added.
@@ -16,13 +16,22 @@ export async function inBatches(path, parameters, proceed) {
   const url = new URL(`..${path}`, location.href);
   for (const [name, value] of Object.entries(parameters)) url.searchParams.set(name, value);
   /** @type {Total} */
-  const total = { matched: 0, done: 0, newestAt: null };
+  const total = { matched: 0, done: 0, unsearched: 0, newestAt: null };
   for (;;) {
     const batch = await (await request(url.href, project, { method: 'POST' })).json();
     total.matched += batch.matched;
     total.done += batch.done;
+    total.unsearched += batch.unsearched ?? 0;
     total.newestAt ??= batch.newestAt;
     if (!batch.nextCursor || !proceed(total)) return { ...total, stopped: Boolean(batch.nextCursor) };
     url.searchParams.set('cursor', batch.nextCursor);
   }
+}
+
+/**
+ * A sentence about the jobs that a search by arguments has left out, or nothing if there are none.
+ * @param {number} count
+ */
+export function unsearchedNote(count) {
+  return count ? `${count.toLocaleString('en')} more may match, but only the first 4 KiB of their arguments could be searched.` : '';
 }

@@ -1,5 +1,6 @@
 // Counts the jobs in each state, for the list's filter. A search takes many batches, so it goes on between the view's updates.
 
+import { unsearchedNote } from './batches.mjs';
 import { all } from './dom.mjs';
 import { isWatched, shownProject } from './navigation.mjs';
 import { messageOf, request } from './session.mjs';
@@ -57,7 +58,7 @@ async function addBatches(count) {
     const batch = await (await request(url.href, count.project, { signal: AbortSignal.timeout(TIMEOUT_MS) })).json();
     for (const [state, jobs] of Object.entries(batch).filter(([, value]) => typeof value === 'number')) {
       totals[state] = (totals[state] ?? 0) + jobs;
-      totals.all += jobs;
+      if (state !== 'unsearched') totals.all += jobs;
     }
     if (!count.isComplete || !batch.nextCursor) Object.assign(count, { totals, isComplete: !batch.nextCursor });
     if (!batch.nextCursor) return;
@@ -77,5 +78,6 @@ function draw() {
     const jobs = totals?.[cell.dataset.count ?? ''];
     cell.textContent = jobs === undefined ? '' : `${jobs.toLocaleString('en')}${isComplete ? '' : '+'}`;
   }
-  for (const note of all('#counting', HTMLElement)) note.textContent = error ? `Cannot count: ${error}` : isComplete ? '' : 'Still counting…';
+  const progress = isComplete ? unsearchedNote(totals?.unsearched ?? 0) : 'Still counting…';
+  for (const note of all('#counting', HTMLElement)) note.textContent = error ? `Cannot count: ${error}` : progress;
 }

@@ -45,7 +45,7 @@ export function bodyOf(form, base) {
     if (String(valueAt(base, path)).includes('\r\n')) value = field.value.replaceAll('\n', '\r\n');
     if (field.type === 'checkbox') value = field.matches(':checked');
     if (field.type === 'number') value = Number(field.value);
-    if (field.type === 'datetime-local') value = new Date(field.value).toISOString();
+    if (field.type === 'datetime-local') value = instantOf(field.value);
     if ('json' in field.dataset) {
       JSON.parse(field.value);
       [json, value] = [field.value, placeholder];
@@ -53,6 +53,22 @@ export function bodyOf(form, base) {
     parentOf(body, path)[path[path.length - 1]] = value;
   }
   return JSON.stringify(body).replace(`"${placeholder}"`, () => json);
+}
+
+/**
+ * Refuses a local time that a change of the clocks repeats or skips, because `Date` would guess.
+ * @param {string} local
+ */
+function instantOf(local) {
+  const dayMs = 86_400_000;
+  const asUtc = Date.parse(`${local}Z`);
+  /** @param {number} time */
+  const offsetAt = (time) => new Date(time).getTimezoneOffset() * 60_000;
+  const offsets = new Set([offsetAt(asUtc - dayMs), offsetAt(asUtc + dayMs)]);
+  const readings = [...offsets].map((offset) => asUtc + offset).filter((time) => time - offsetAt(time) === asUtc);
+  if (readings.length === 1) return new Date(readings[0]).toISOString();
+  const problem = readings.length ? 'occurs twice' : 'does not exist';
+  throw new Error(`This time ${problem} in your time zone, because the clocks change then. Choose one before or after the change.`);
 }
 
 /** @param {HTMLFormElement} form */

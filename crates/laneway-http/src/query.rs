@@ -4,10 +4,12 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use laneway_core::time::WallTime;
 use laneway_wire::input::{boolean, duration, is_alias};
 
 use crate::error::ApiError;
 use crate::names::{decode, quoted, without_cr};
+use crate::stamp::{self, Purpose};
 use crate::warning;
 
 /// The parameters of a request.
@@ -53,6 +55,11 @@ impl Query {
             self.0.push((name.to_owned(), units.to_string()));
         }
         self
+    }
+
+    pub(crate) fn time(&self, name: &str, purpose: Purpose) -> Result<Option<WallTime>, ApiError> {
+        let time = self.text(name).map(|text| stamp::parse_time(name, text, purpose));
+        time.transpose().map_err(ApiError::bad_request)
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {

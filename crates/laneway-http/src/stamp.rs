@@ -1,8 +1,11 @@
 //! Times of day on the wire: RFC 3339 UTC, of one fixed width.
 
 use laneway_core::time::WallTime;
+use laneway_node::internal::times;
+pub(crate) use laneway_node::internal::times::Purpose;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+
+use crate::names::quoted;
 
 /// The last moment that four digits of a year can show, in µs.
 const STAMP_MAX: u64 = 253_402_300_799_999_999;
@@ -48,33 +51,14 @@ fn text(wall: WallTime, fraction_digits: usize) -> String {
     String::from_utf8(text[..=end].to_vec()).expect("digits are ASCII")
 }
 
-/// Parses RFC 3339, or a shorter form: a date alone, no seconds, or an offset such as `+0200` or `+02`.
-///
-/// A time without an offset is in UTC. Times before 1970 become 1970.
-pub(crate) fn parse(text: &str) -> Option<WallTime> {
-    let text = text.trim().to_ascii_uppercase();
-    let (date, rest) = text.split_once(['T', ' ']).unwrap_or((&text, "00:00"));
-    let (time, zone) = rest.split_at(rest.find(['Z', '+', '-', ' ']).unwrap_or(rest.len()));
-    let seconds = if time.len() == "hh:mm".len() { ":00" } else { "" };
-    let offset = match zone.trim_start() {
-        "" | "Z" | "UTC" => "Z".to_owned(),
-        zone => {
-            // An unencoded `+` in a query arrives as a space, so the sign may be missing.
-            let sign = if zone.starts_with('-') { '-' } else { '+' };
-            let (hours, minutes) = zone.strip_prefix(sign).unwrap_or(zone).split_at_checked(2)?;
-            let minutes = if minutes.is_empty() {
-                "00"
-            } else {
-                minutes.trim_start_matches(':')
-            };
-            format!("{sign}{hours}:{minutes}")
-        }
-    };
-    let full = format!("{date}T{time}{seconds}{offset}");
-    let nanos = OffsetDateTime::parse(&full, &Rfc3339)
-        .ok()?
-        .unix_timestamp_nanos();
-    Some(WallTime(u64::try_from(nanos / 1000).unwrap_or(0)))
+/// Parses the time in the field or parameter `name`.
+pub(crate) fn parse_time(name: &str, text: &str, purpose: Purpose) -> Result<WallTime, String> {
+    times::time(text, purpose).map_err(|why| refusal(name, text, &why))
+}
+
+/// The message for an error of [`times`].
+pub(crate) fn refusal(name: &str, text: &str, why: &str) -> String {
+    format!("{name} {why}; got {}", quoted(text))
 }
 
 #[cfg(test)]
@@ -89,42 +73,5 @@ mod tests {
         assert_eq!(millis(AT), "2026-07-30T12:34:56.789Z");
         assert_eq!(micros(WallTime(0)), "1970-01-01T00:00:00.000000Z");
         assert_eq!(micros(WallTime(u64::MAX)), "9999-12-31T23:59:59.999999Z");
-    }
-
-    #[test]
-    fn every_rfc_3339_form_is_read() {
-        let second = WallTime(AT.0 / 1_000_000 * 1_000_000);
-        assert_eq!(parse("2026-07-30T12:34:56Z"), Some(second));
-        assert_eq!(parse("2026-07-30T12:34:56.789012Z"), Some(AT));
-        assert_eq!(parse("2026-07-30T14:34:56.789012345+02:00"), Some(AT));
-        assert_eq!(parse("2026-07-30T14:34:56 02:00"), Some(second));
-        assert_eq!(parse("2026-07-30T12:34:56.789012"), Some(AT));
-        assert_eq!(parse("1970-01-01T00:00:00Z"), Some(WallTime(0)));
-        assert_eq!(parse("1960-01-01T00:00:00Z"), Some(WallTime(0)));
-        for short in [
-            "2020-01-01",
-            "2020-01-01\r",
-            "2020-01-01 00:00",
-            "2020-01-01t00:00:00z",
-            "2020-01-01 00:00:00 UTC",
-            "2020-01-01T02:00:00+0200",
-            "2020-01-01 02:00:00 +0200",
-            "2020-01-01T02:00:00 0200",
-            "2019-12-31 19:00:00-05",
-        ] {
-            assert_eq!(parse(short), Some(WallTime(1_577_836_800_000_000)), "{short}");
-        }
-        for bad in [
-            "",
-            "now",
-            "07/08/2026",
-            "2026-07-30T12:34+020",
-            "2026-07-30T10:00 PM",
-            "2026-13-30T12:34:56Z",
-            "1785414896",
-            "2026-07-30T12:34:56ZZ",
-        ] {
-            assert_eq!(parse(bad), None, "{bad}");
-        }
     }
 }

@@ -8,6 +8,7 @@ mod lanes;
 mod observe;
 mod placement;
 pub(crate) mod stuck;
+pub mod times;
 mod traces;
 pub mod triage;
 pub(crate) mod unsettled;

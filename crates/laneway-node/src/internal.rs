@@ -10,6 +10,7 @@ pub use laneway_storage::{Buffer, release_free_pages};
 
 pub use self::ports::reserve_address;
 pub use crate::api::error_pattern::{common_error, error_pattern};
+pub use crate::api::times;
 pub use crate::api::unsettled::Unsettled;
 pub use crate::backup::restore::restore_on;
 pub use crate::cluster::advice::Avoid;
@@ -134,8 +135,9 @@ pub mod jobs {
     pub use crate::messages::jobs::log::{JobLog, LogLine};
     pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
     pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
-    pub use crate::messages::jobs::select::JobSelection;
+    pub use crate::messages::jobs::select::{JobSelection, SelectedJobs};
     pub use crate::messages::jobs::settling::Extras;
+    pub use crate::messages::jobs::states::CountedJobs;
     pub use crate::messages::jobs::store_logs::DeliveryLog;
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
 }

@@ -216,32 +216,33 @@ impl<'a> StateStore<'a> {
         Ok((message, was_encrypted))
     }
 
-    /// The move that sets a group's cursor, or `None` if there is no such queue. Registers the group if it is
-    /// new.
-    pub fn position(
+    /// Adds the move that sets a group's cursor to `state`. Returns false if there is no such queue.
+    pub fn add_position(
         self,
+        state: &'a mut StateRequest,
         queue: &'a str,
         lane: &'a str,
         group: &'a str,
         start: GroupStart,
         offset: Offset,
-    ) -> Response<'a, Option<CursorMove>> {
+    ) -> Response<'a, bool> {
         Box::pin(async move {
             self.require("setting positions").await?;
             if self.0.lanes.known_queue(queue).is_none() {
                 self.0.lanes.router.catalog_up_to_date().await?;
             }
             let Some(row) = self.0.lanes.known_queue(queue) else {
-                return Ok(None);
+                return Ok(false);
             };
-            self.0.lanes.ensure_group(&row, group, start).await?;
-            let (lane, group) = (lane.to_owned(), group.to_owned());
-            Ok(Some(CursorMove::Seek {
+            let seek = CursorMove::Seek {
                 queue: row.id,
-                lane,
-                group,
+                lane: lane.to_owned(),
+                group: group.to_owned(),
                 offset,
-            }))
+            };
+            state.moves.push((seek, None));
+            state.groups.push((row, group.to_owned(), start));
+            Ok(true)
         })
     }
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use laneway_node::internal::times;
 
 use crate::config::values::{self, Unit};
 
@@ -29,6 +30,7 @@ pub(crate) fn timeout_seconds(text: &str) -> Result<u64, String> {
 
 /// A duration in seconds, written as `90`, `90s` or `4d`.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
+    times::check_duration(text).map_err(|why| format!("it {why}"))?;
     u32::try_from(Unit::Seconds.parse(text)?).map_err(|_| "too long".to_owned())
 }
 

@@ -302,6 +302,10 @@ pub struct JobPage {
     /// Those of a step in the order added, and others newest first. A page that is not the last may be short
     /// or empty.
     pub jobs: Vec<Job>,
+    /// Only in a search by `arguments`: the jobs that may match, but were left out because the broker could
+    /// read only their first 4 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsearched: Option<u64>,
     /// The `cursor` of the next page; null on the last page.
     pub next_cursor: Option<String>,
 }
@@ -510,7 +514,11 @@ pub struct MatchedJobs {
     /// Those of them that were changed: none in a count or dry run. The others had changed meanwhile, or are
     /// dead letters that cannot return now.
     pub done: u64,
-    /// When the newest of them ended, or else was sent; null if none match. Give a dry run's first one as
+    /// Only in a search by `arguments`: the jobs that may match, but were left out because the broker could
+    /// read only their first 4 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsearched: Option<u64>,
+    /// When the newest match ended, or else was sent; null if none match. Give a dry run's first one as
     /// `until`, to leave out the jobs that come after it.
     pub newest_at: Option<String>,
     /// The `cursor` of the next batch; null after the last.
@@ -536,6 +544,10 @@ pub struct JobStates {
     pub cancelled: u64,
     /// Jobs of a step that was skipped.
     pub skipped: u64,
+    /// Only in a search by `arguments`: the jobs that may match, but were left out because the broker could
+    /// read only their first 4 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsearched: Option<u64>,
     /// The `cursor` of the next batch; null after the last.
     pub next_cursor: Option<String>,
 }

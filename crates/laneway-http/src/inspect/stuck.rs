@@ -244,7 +244,7 @@ fn filter(call: &Call) -> Result<StuckFilter, ApiError> {
         group: parse(call, "group", "the id of an error group", |id| {
             u64::from_str_radix(id, 16).ok()
         })?,
-        until: parse(call, "until", "a time", stamp::parse)?,
+        until: call.query.time("until", stamp::Purpose::Action)?,
     })
 }
 

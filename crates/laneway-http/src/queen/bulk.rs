@@ -114,8 +114,9 @@ fn filter(body: TaskRequest) -> Result<Filter, ApiError> {
         )));
     }
     let invalid = |text: &str, what| ApiError::bad_request(format!("{} is not {what}", quoted(text)));
-    let time = |text: String| {
-        stamp::parse(&text).ok_or_else(|| invalid(&text, "a time such as 2026-08-01T10:00:00Z"))
+    let time = |name, text: Option<String>| {
+        let time = text.map(|text| stamp::parse_time(name, &text, stamp::Purpose::Action));
+        time.transpose().map_err(ApiError::bad_request)
     };
     let id = |text: &String| {
         text.trim()
@@ -127,8 +128,8 @@ fn filter(body: TaskRequest) -> Result<Filter, ApiError> {
         lane: body.partition,
         error: body.error,
         error_contains: body.error_contains,
-        from: body.from.map(time).transpose()?,
-        to: body.to.map(time).transpose()?,
+        from: time("from", body.from)?,
+        to: time("to", body.to)?,
         ids: body
             .ids
             .map(|ids| {

@@ -152,11 +152,9 @@ async fn set_start(gateway: Gateway, request: Request) -> Result<Response, ApiEr
     let (_, received) = gateway.receive(request).await?;
     let body: SubscriptionRequest<'_> = json::parse(&received.bytes)?;
     let text = body.subscription_timestamp.map(|text| text.0.into_owned());
-    let Some((text, at)) = text.and_then(|text| stamp::parse(&text).map(|at| (text, at))) else {
-        return Err(ApiError::bad_request(
-            "subscriptionTimestamp must be a time such as 2026-08-01T10:00:00Z",
-        ));
-    };
+    let text = text.unwrap_or_default();
+    let at = stamp::parse_time("subscriptionTimestamp", &text, stamp::Purpose::Action)
+        .map_err(ApiError::bad_request)?;
     let answer = SubscriptionResponse {
         success: true,
         rows_updated: gateway.node.set_group_start(&group, at).await?,

@@ -13,7 +13,7 @@ use laneway_wire::{ChangedEntry, ChangedLane, ChangedLanes, ChangedRequest, Chan
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
-use crate::names::{check_names, quoted};
+use crate::names::check_names;
 use crate::stamp;
 
 /// What a cursor begins with; the lane to go on from follows.
@@ -57,15 +57,9 @@ pub(crate) fn parse(body: &[u8]) -> Result<Vec<Listing>, ApiError> {
 fn listing(entry: &ChangedEntry<'_>) -> Result<Listing, ApiError> {
     let queue = &*entry.queue;
     check_names(queue, None, None)?;
-    let since = match entry.since.as_deref() {
-        None => None,
-        Some(text) => Some(stamp::parse(text).ok_or_else(|| {
-            let text = quoted(text);
-            ApiError::bad_request(format!(
-                "since must be a time such as 2026-08-01T10:00:00Z, got {text}"
-            ))
-        })?),
-    };
+    let since = entry.since.as_deref();
+    let since = since.map(|text| stamp::parse_time("since", text, stamp::Purpose::Listing));
+    let since = since.transpose().map_err(ApiError::bad_request)?;
     let from = match entry.after.as_deref().filter(|after| !after.is_empty()) {
         None => Some(LaneId(0)),
         Some(after) => after.strip_prefix(CURSOR).and_then(|lane| lane.parse().ok()),

@@ -113,16 +113,7 @@ fn filter(raw_query: &str) -> Result<MessageFilter, ApiError> {
 
 /// A time of day of a query, if it is given.
 pub(super) fn time(query: &Query, name: &str) -> Result<Option<WallTime>, ApiError> {
-    let Some(text) = query.text(name) else {
-        return Ok(None);
-    };
-    let time = stamp::parse(text).ok_or_else(|| {
-        let text = quoted(text);
-        ApiError::bad_request(format!(
-            "{name} must be a time like 2026-07-30T12:34:56Z, got {text}"
-        ))
-    })?;
-    Ok(Some(time))
+    query.time(name, stamp::Purpose::Listing)
 }
 
 fn status_named(name: &str) -> Result<MessageStatus, ApiError> {

@@ -266,12 +266,12 @@ fn group_start(query: &Query, default: GroupStart) -> Result<GroupStart, ApiErro
     match query.text("subscriptionFrom") {
         Some(text) if text.eq_ignore_ascii_case("now") => return Ok(GroupStart::Registration),
         Some(text) => {
-            let Some(at) = stamp::parse(text) else {
-                return Err(ApiError::bad_request(
-                    "subscriptionFrom must be now or a time such as 2026-08-01T10:00:00Z",
-                ));
-            };
-            return Ok(GroupStart::At(at));
+            let at = stamp::parse_time(
+                "subscriptionFrom, unless it is now,",
+                text,
+                stamp::Purpose::Action,
+            );
+            return at.map(GroupStart::At).map_err(ApiError::bad_request);
         }
         None => {}
     }

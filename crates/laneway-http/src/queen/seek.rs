@@ -75,12 +75,11 @@ pub(crate) fn parse(body: &[u8]) -> Result<(SeekTarget, Option<String>), ApiErro
     match (request.to_end, request.timestamp) {
         (Some(true), None) => Ok((SeekTarget::End, None)),
         (None, None) if says_nothing => Ok((SeekTarget::End, None)),
-        (None | Some(false), Some(text)) => match stamp::parse(&text) {
-            Some(at) => Ok((SeekTarget::At(at), Some(text.0.into_owned()))),
-            None => Err(ApiError::bad_request(
-                "timestamp must be a time such as 2026-08-01T10:00:00Z",
-            )),
-        },
+        (None | Some(false), Some(text)) => {
+            let at = stamp::parse_time("timestamp", &text, stamp::Purpose::Action)
+                .map_err(ApiError::bad_request)?;
+            Ok((SeekTarget::At(at), Some(text.0.into_owned())))
+        }
         (Some(true), Some(_)) => Err(ApiError::bad_request(
             "toEnd and timestamp are mutually exclusive",
         )),

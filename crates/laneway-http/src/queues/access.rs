@@ -97,12 +97,7 @@ pub(crate) async fn list_events(gateway: Gateway, request: Request) -> Result<Re
             |text| actions().find(|action| action.as_str().eq_ignore_ascii_case(text)),
         )?,
         target: call.query.text("target").map(str::to_owned),
-        since: parameter(
-            &call.query,
-            "since",
-            "a date with the year first, such as 2026-01-31 or 2026-01-31T10:00:00Z",
-            stamp::parse,
-        )?,
+        since: call.query.time("since", stamp::Purpose::Listing)?,
         before_seq: parameter(&call.query, "cursor", CURSOR_EXPECTED, |text| text.parse().ok())?,
     };
     let is_data = parameter(&call.query, "category", "data or management", |text| {

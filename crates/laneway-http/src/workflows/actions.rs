@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{JobAction, MatchedJobs};
+use laneway_node::internal::times::Purpose;
 use laneway_wire::workflows as wire;
 
 use super::{filter, params};
@@ -16,7 +17,8 @@ use crate::{json, stamp};
 
 pub(crate) async fn count(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[filter::PARAMETERS, &["cursor"]].concat()).await?;
-    let (selection, cursor) = (filter::selection(&call).await?, call.query.text("cursor"));
+    let selection = filter::selection(&call, Purpose::Listing).await?;
+    let cursor = call.query.text("cursor");
     Ok(response(
         call.messages().match_jobs(selection, None, cursor).await?,
         0,
@@ -45,7 +47,8 @@ async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Re
     let forgets = call.query.strict_flag("forgetMemos")?;
     // A filter finds jobs as a listing does. A mere sender can cancel only those whose ids it knows.
     call.caller().check(Permission::Peek)?;
-    let (selection, cursor) = (filter::selection(&call).await?, call.query.text("cursor"));
+    let selection = filter::selection(&call, Purpose::Action).await?;
+    let cursor = call.query.text("cursor");
     let queue = selection.filter.queue.clone().unwrap_or_default();
     let jobs = match call.messages().match_jobs(selection, Some(action), cursor).await {
         Ok(jobs) => jobs,
@@ -83,7 +86,7 @@ async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Re
 
 fn response(jobs: MatchedJobs, done: u64) -> Response {
     let mut body = wire::MatchedJobs::default();
-    (body.matched, body.done) = (jobs.count, done);
+    (body.matched, body.done, body.unsearched) = (jobs.count, done, jobs.unsearched);
     (body.newest_at, body.next_cursor) = (jobs.newest.map(|(time, _)| stamp::micros(time)), jobs.next_cursor);
     json::response(StatusCode::OK, &body)
 }

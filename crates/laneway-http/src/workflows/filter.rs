@@ -1,17 +1,14 @@
 //! The query parameters that select jobs, for listing, counting and acting.
 
-use std::time::Duration;
-
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{ArgumentsPart, JobFilter, JobId, JobSelection};
+use laneway_node::internal::times::{self, Purpose};
 use laneway_node::messages::WallTime;
-use laneway_wire::input::duration;
 
 use super::{params, view};
 use crate::access::reads::record_job_search;
 use crate::error::ApiError;
 use crate::job_state::job_state;
-use crate::names::quoted;
 use crate::queues::call::Call;
 use crate::stamp;
 
@@ -28,7 +25,7 @@ pub(super) const PARAMETERS: &[&str] = &[
 
 const ERROR_CHARS_MAX: usize = 256;
 
-pub(super) async fn selection(call: &Call) -> Result<JobSelection, ApiError> {
+pub(super) async fn selection(call: &Call, purpose: Purpose) -> Result<JobSelection, ApiError> {
     let error = call.query.text("error");
     if error.is_some_and(|text| text.chars().count() > ERROR_CHARS_MAX) {
         return Err(ApiError::bad_request(format!(
@@ -42,8 +39,8 @@ pub(super) async fn selection(call: &Call) -> Result<JobSelection, ApiError> {
         queue: params::queue_name(call).await?,
         name: call.query.text("name").map(str::to_owned),
         state: params::state(call, &view::JOB_STATES, job_state)?,
-        since: time(call, "since")?.unwrap_or(WallTime(0)),
-        before: time(call, "until")?.map(|until| (WallTime(until.0.saturating_add(1)), JobId(0))),
+        since: time(call, "since", purpose)?.unwrap_or(WallTime(0)),
+        before: time(call, "until", purpose)?.map(|until| (WallTime(until.0.saturating_add(1)), JobId(0))),
         group: None,
     };
     if arguments.is_some() {
@@ -61,19 +58,12 @@ pub(super) async fn selection(call: &Call) -> Result<JobSelection, ApiError> {
     })
 }
 
-fn time(call: &Call, name: &str) -> Result<Option<WallTime>, ApiError> {
+fn time(call: &Call, name: &str, purpose: Purpose) -> Result<Option<WallTime>, ApiError> {
     let Some(text) = call.query.text(name) else {
         return Ok(None);
     };
-    let ago = || {
-        let seconds = u64::try_from(duration(text, Duration::from_secs(1))?).ok()?;
-        let now = call.messages().now();
-        Some(WallTime(now.0.saturating_sub(seconds.saturating_mul(1_000_000))))
-    };
-    ago().or_else(|| stamp::parse(text)).map(Some).ok_or_else(|| {
-        ApiError::bad_request(format!(
-            "{name} must be an RFC 3339 time or an age such as 1h, not {}",
-            quoted(text)
-        ))
-    })
+    match times::time_or_age(text, purpose) {
+        Ok(given) => Ok(Some(given.resolve(call.messages().now()))),
+        Err(why) => Err(ApiError::bad_request(stamp::refusal(name, text, &why))),
+    }
 }

@@ -5,6 +5,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::internal::Window;
 use laneway_node::internal::jobs::{NameCounts, Times};
+use laneway_node::internal::times::Purpose;
+use laneway_node::messages::Page;
 use laneway_wire::workflows as wire;
 
 use super::{filter, job, view};
@@ -20,21 +22,28 @@ pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response,
         &[filter::PARAMETERS, PAGING, &["withArguments"]].concat(),
     )
     .await?;
-    let (mut selection, page) = (filter::selection(&call).await?, call.page()?);
+    let (mut selection, page) = (filter::selection(&call, Purpose::Listing).await?, call.page()?);
     selection.with_arguments = call.query.strict_flag("withArguments")?;
-    let page = call.messages().selected_jobs(selection, &page).await?;
+    let selected = call.messages().selected_jobs(selection, &page).await?;
+    let page = Page {
+        items: selected.items,
+        next_cursor: selected.next_cursor,
+    };
     let without_log = |status| {
         let mut job = view::job(status);
         job.log = None;
         job
     };
-    Ok(job::page(&call, page, without_log).await)
+    let mut body = job::page(&call, page, without_log).await;
+    body.unsearched = selected.unsearched;
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn states(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[filter::PARAMETERS, &["cursor"]].concat()).await?;
-    let (selection, cursor) = (filter::selection(&call).await?, call.query.text("cursor"));
-    let (counts, next_cursor) = call.messages().count_job_states(selection, cursor).await?;
+    let selection = filter::selection(&call, Purpose::Listing).await?;
+    let cursor = call.query.text("cursor");
+    let counted = call.messages().count_job_states(selection, cursor).await?;
     let mut body = wire::JobStates::default();
     [
         body.waiting,
@@ -44,8 +53,8 @@ pub(crate) async fn states(gateway: Gateway, request: Request) -> Result<Respons
         body.failed,
         body.cancelled,
         body.skipped,
-    ] = counts;
-    body.next_cursor = next_cursor;
+    ] = counted.counts;
+    (body.next_cursor, body.unsearched) = (counted.next_cursor, counted.unsearched);
     Ok(json::response(StatusCode::OK, &body))
 }
 

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::extract::Request;
+use laneway_node::internal::times;
 use laneway_node::messages::{ErrorCode, QueueKey};
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::input::duration;
@@ -12,6 +13,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
 use crate::queues::call::{Call, NoFields};
+use crate::stamp;
 
 /// The id in the path. A malformed one fails with the code `missing`.
 pub(super) fn id<T: FromStr>(call: &Call, missing: &'static str) -> Result<T, ApiError> {
@@ -38,6 +40,7 @@ pub(super) fn seconds(call: &Call, name: &str) -> Result<u32, ApiError> {
     let Some(text) = call.query.text(name) else {
         return Ok(0);
     };
+    times::check_duration(text).map_err(|why| ApiError::bad_request(stamp::refusal(name, text, &why)))?;
     duration(text, Duration::from_secs(1))
         .and_then(|seconds| u32::try_from(seconds).ok())
         .ok_or_else(|| ApiError::bad_request(format!("{name} {} is not a number of seconds", quoted(text))))

@@ -137,11 +137,13 @@ impl Lanes {
             return Ok(Vec::new());
         }
         self.router.check_gateway_disk()?;
-        let queues = self.queues_for_push(&request.items).await?;
         let parts = group_by_lane(&request.items);
         for part in &parts {
+            check_bytes(part.bytes())?;
             part.share_payloads(&mut request.items);
         }
+        // This follows all checks, so that a refused push creates no queue.
+        let queues = self.queues_for_push(&request.items).await?;
         let id = request.request_id.as_ref();
         let keys = (0u32..).zip(&parts).map(|(number, part)| match id {
             Some(id) => request_key(id, number, part),

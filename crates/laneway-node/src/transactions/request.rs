@@ -7,6 +7,7 @@ use bytes::Bytes;
 use laneway_core::ids::BundleId;
 use laneway_core::internal::state::{CursorMove, Kind, Operation, Record, Verdict};
 use laneway_core::reply::AckedItem;
+use laneway_core::settings::{GroupStart, QueueRow};
 use laneway_core::time::WallTime;
 use laneway_storage::{Buffer, codec};
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,8 @@ pub struct StateRequest {
     pub operations: Vec<StateOp>,
     /// A move that settles the next messages comes with the transaction id of the last one.
     pub moves: Vec<(CursorMove, Option<Arc<str>>)>,
+    /// The groups of moves, each with its start if it is new. They are registered once the request is valid.
+    pub groups: Vec<(QueueRow, String, GroupStart)>,
     /// Acks and sends of message queues. They need feature level 4.
     pub messages: Vec<MessageOp>,
     /// How many bytes of [`Fetch::IfRoom`] values each partition reads.

@@ -112,6 +112,10 @@ impl Transactions {
                 }
                 Err(MessageError::Failed(error)) => return Err(error.into()),
             }
+            // Groups and queues are created after all checks, so that a refused request creates none.
+            for (queue, group, start) in &state.groups {
+                Box::pin(self.lanes.ensure_group(queue, group, *start)).await?;
+            }
             let queues = self.lanes.queues_for_push(&request.pushes).await?;
             let parts = divide(&table, &plan, &lease_routes, &queues);
             let (part, refusal) = match self.attempt(id, &plan, &queues, &parts).await {

@@ -31,9 +31,9 @@ impl FromStr for Position {
         match &*text.trim().to_lowercase() {
             "beginning" | "start" | "earliest" | "all" => Ok(Self::Beginning),
             "end" | "latest" | "now" | "new" => Ok(Self::End),
-            _ => times::time_or_age(text).map(Self::Time).map_err(|_| {
-                "expected beginning, end, a time such as 2026-08-01T10:00Z, or an age such as 2h".to_owned()
-            }),
+            _ => times::time_or_age(text)
+                .map(Self::Time)
+                .map_err(|why| format!("{why}; beginning and end are also positions")),
         }
     }
 }
@@ -67,7 +67,7 @@ pub(super) enum GroupCommand {
         /// Only this lane.
         #[arg(long, alias = "partition")]
         lane: Option<String>,
-        /// beginning, end, a time (UTC unless it has an offset), or an age such as 2h.
+        /// beginning, end, a time with its zone such as 2026-08-01T10:00Z, or an age such as 2h.
         #[arg(long, value_name = "POSITION")]
         to: Position,
     },

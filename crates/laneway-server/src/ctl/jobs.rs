@@ -6,6 +6,7 @@ mod follow;
 mod holds;
 mod list;
 mod send;
+mod unsearched;
 
 use std::time::{Duration, Instant};
 
@@ -333,7 +334,9 @@ async fn skip_empty_pages(
 ) -> Result<JobPage> {
     let mut page = read(paging.cursor.clone()).await?;
     while page.jobs.is_empty() && page.next_cursor.is_some() {
+        let skipped = page.unsearched;
         page = read(page.next_cursor).await?;
+        page.unsearched = unsearched::add(skipped, page.unsearched);
     }
     Ok(page)
 }

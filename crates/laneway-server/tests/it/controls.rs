@@ -189,7 +189,7 @@ async fn bulk_tasks_filter_and_stop() {
     let newest = http.expect(200, "GET /api/v1/dlq?limit=1").await;
     for (filter, total) in [
         (json!({"to": seen["newestFailedAt"]}), 200),
-        (json!({"from": "2999-01-01"}), 0),
+        (json!({"from": "2999-01-01T00:00Z"}), 0),
         (json!({"error": "Card declined", "lane": "a"}), 2),
         (json!({"error": "Card"}), 0),
         (json!({"errorContains": "CARD"}), 2),

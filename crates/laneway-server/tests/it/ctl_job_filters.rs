@@ -15,35 +15,85 @@ fn with_jobs(count: usize) -> Ctl {
 }
 
 #[test]
-fn unix_time_is_refused_a_time_without_a_zone_warns_and_a_prompt_shows_it() {
+fn actions_refuse_an_ambiguous_time_and_listings_guess() {
     let ctl = with_jobs(1);
-    let in_zone = |zone: &str, line: &str| {
-        let output = ctl.command(line).env("TZ", zone).output().unwrap();
-        (output.status.code(), String::from_utf8(output.stderr).unwrap())
-    };
-    assert!(
-        ctl.run(2, "job cancel --yes --since 1799000000", "")
-            .contains("Unix time")
-    );
-    for line in ["job cancel --yes --until", "job list --since"] {
-        let (code, error) = in_zone("Asia/Tokyo", &format!("{line} 2026-08-01T10:00"));
-        assert!(
-            code == Some(0) && error.contains("10:00:00+09:00"),
-            "{line}: {error}"
+    for command in [
+        "job cancel --yes --since",
+        "job replay --yes --until",
+        "job run-now --yes --since",
+        "dlq retry --all --yes --queue dead --since",
+        "dlq discard --yes --queue dead --until",
+        "group seek g --queue lanes --to",
+        "pop lanes --group g --from",
+        "queue send q x --at",
+        "job send q name --at",
+    ] {
+        for (time, advice) in [
+            ("20270108", "2027-01-08T00:00:00Z"),
+            ("1799000000", "2027-01-03T18:13:20Z"),
+            ("2027-01-08T10:00", "no time zone: write 2027-01-08T10:00:00Z"),
+        ] {
+            let error = ctl.run(2, &format!("{command} {time}"), "");
+            assert!(error.contains("ambiguous") && error.contains(advice), "{error}");
+        }
+    }
+    let error = ctl.run(2, "job delete --yes --older-than 20270108", "");
+    assert!(error.contains("looks like a date"), "{error}");
+    for (since, count) in [
+        ("31536000", 1),
+        ("20200101", 1),
+        ("20990101", 0),
+        ("2020-01-01", 1),
+    ] {
+        assert_eq!(
+            ctl.json(&format!("job count --since {since}"))["matched"],
+            count,
+            "{since}"
         );
     }
-    for (zone, time) in [
-        ("UTC", "2020-08-01T01:00"),
-        ("Asia/Tokyo", "2020-08-01T01:00"),
-        ("Asia/Tokyo", "2020-08-01T10:00+09:00"),
+}
+
+#[test]
+fn prompt_shows_the_times_as_they_were_understood() {
+    let ctl = with_jobs(1);
+    for (time, shown) in [
+        ("2020-08-01T10:00+09:00", "since 2020-08-01T01:00:00Z."),
+        ("20200801T0100Z", "since 2020-08-01T01:00:00Z."),
+        ("7200s", "Z (2h ago)."),
     ] {
-        let (_, prompt) = in_zone(zone, &format!("job cancel --since {time}"));
+        let prompt = ctl.run(2, &format!("job cancel --since {time}"), "");
         assert!(
-            prompt.contains("cancel 1 job(s) since 2020-08-01T01:00:00Z."),
+            prompt.contains("cancel 1 job(s)") && prompt.contains(shown),
             "{prompt}"
         );
     }
-    assert_eq!(ctl.ok("job count --since 31536000 --state ready"), "1\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancel_by_arguments_searches_all_of_a_job_or_fails() {
+    let ctl = with_jobs(1);
+    ctl.ok(&format!(
+        r#"job send q name {{"text":"{}","order":17}}"#,
+        "x".repeat(5_000)
+    ));
+    let cancel = r#"job cancel --yes --arguments {"order":17}"#;
+    // A node of 0.9 has no `unsearched`.
+    for (unsearched, problem) in [
+        (json!(2), "2 more job(s) may match"),
+        (json!(null), "older than 0.10"),
+    ] {
+        let batch = json!({"matched": 0, "done": 0, "unsearched": unsearched}).to_string();
+        let fault = move |text: &str| {
+            text.contains("/job-actions/")
+                .then(|| Action::Respond(200, batch.clone()))
+        };
+        let url = Proxy::faulty(&ctl.broker.url, fault).await;
+        let error = ctl.run(1, &format!("--url {url} {cancel}"), "");
+        assert!(error.contains(problem), "{error}");
+    }
+    assert_eq!(ctl.ok(cancel), "cancelled 1 job(s)\n");
+    let counted = ctl.json(r#"job count --arguments {"order":17}"#);
+    assert_eq!(counted, json!({"matched": 0, "unsearched": 1}));
 }
 
 #[test]

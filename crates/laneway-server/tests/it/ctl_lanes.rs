@@ -216,7 +216,7 @@ fn group_is_moved_and_deleted() {
         ("END", 0),
         ("2h", 3),
         ("now", 0),
-        ("2020-01-01", 3),
+        ("2020-01-01T00:00Z", 3),
         ("latest", 0),
         ("beginning", 3),
     ] {

@@ -46,12 +46,12 @@ const WITH_ARGUMENTS: Parameter = (
 const SINCE: Parameter = (
     "since",
     Text,
-    "Only those that ended, or else were sent, since this RFC 3339 time or within an age such as 1h.",
+    "Only those that ended, or else were sent, since this RFC 3339 time or within an age such as 1h. An action needs the zone or the unit.",
 );
 const UNTIL: Parameter = (
     "until",
     Text,
-    "Only those that ended, or else were sent, up to this RFC 3339 time or at least an age such as 1h ago.",
+    "Only those that ended, or else were sent, up to this RFC 3339 time or at least an age such as 1h ago. An action needs the zone or the unit.",
 );
 const DRY_RUN: Parameter = ("dryRun", Boolean, "Only counts.");
 const JOB_LISTING: &[Parameter] = &[

@@ -94,19 +94,13 @@ impl Riders {
                     gateway.config.group_start_default,
                 ),
             };
-            match gateway
-                .node
-                .state()
-                .position(queue, lane_of(position), group, start, offset)
-                .await?
-            {
-                Some(cursor_move) => state.moves.push((cursor_move, None)),
-                None => {
-                    return Ok(Err(format!(
-                        "a position names queue {}, which does not exist",
-                        quoted(queue)
-                    )));
-                }
+            let store = gateway.node.state();
+            let added = store.add_position(&mut state, queue, lane_of(position), group, start, offset);
+            if !added.await? {
+                return Ok(Err(format!(
+                    "a position names queue {}, which does not exist",
+                    quoted(queue)
+                )));
             }
         }
         Ok(Ok(Admitted {

@@ -44,7 +44,7 @@ async fn seek_and_extend_count_each_lane_once() {
     }
     let unread = broker.pop_all("q", "consumerGroup=g&partitions=16").await;
     assert_eq!(unread.len(), 16, "the retry must not seek past later pushes");
-    let reused = post(&broker, "s2", seek, r#"{"timestamp":"2020-01-01"}"#).await;
+    let reused = post(&broker, "s2", seek, r#"{"timestamp":"2020-01-01T00:00Z"}"#).await;
     reused.expect_error(409, "request_id_reused");
 }
 

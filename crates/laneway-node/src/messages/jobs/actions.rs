@@ -54,6 +54,7 @@ impl JobAction {
 
     fn applies_to(self, job: &JobView) -> bool {
         match self {
+            _ if job.record.position.is_none() => false,
             Self::Cancel => job.record.end.is_none(),
             Self::RunNow => matches!(job.wait, Some(JobWait::Retry(_))),
             Self::Replay => matches!(job.record.end, Some((_, JobEnd::DeadLettered))),
@@ -87,6 +88,8 @@ impl Target {
 #[derive(Debug, Default)]
 pub struct MatchedJobs {
     pub count: u64,
+    /// In a search by arguments, the jobs that may match but could not be searched in full.
+    pub unsearched: Option<u64>,
     pub newest: Option<JobKey>,
     /// `None` after the last batch.
     pub next_cursor: Option<String>,
@@ -132,13 +135,15 @@ impl Messages {
             }
             let (state, grant) = (selection.filter.state, self.reserve_scan(&selection).await?);
             let only_open = action.is_some() && state.is_none();
-            let (jobs, end) = self.scan_selected(&selection, only_open, &grant).await?;
+            let applies_to = action.map(|action| move |job: &JobView| action.applies_to(job));
+            let matches = self.match_batch(&selection, grant, only_open, applies_to).await?;
             let mut matched = MatchedJobs {
-                next_cursor: end.map(format_cursor),
+                unsearched: selection.count_unsearched(&matches),
+                next_cursor: matches.end.map(format_cursor),
                 spares_running: matches!(state, Some(JobState::Waiting | JobState::Ready)),
                 ..MatchedJobs::default()
             };
-            for (key, status) in jobs {
+            for (key, status) in matches.jobs {
                 if let Some(action) = action {
                     let Some((queue, position)) = self.message_for(action, &status.job)? else {
                         continue;
@@ -176,15 +181,14 @@ impl Messages {
 }
 
 impl Messages {
-    /// `None` if the action does not apply to the job.
+    /// `None` if the queue that held its message is gone.
     fn message_for(
         &self,
         action: JobAction,
         job: &JobView,
     ) -> Result<Option<(Arc<Queue>, Position)>, RequestError> {
         let find = |id| self.catalog(|catalog| catalog.queue(id).cloned());
-        let position = job.record.position.filter(|_| action.applies_to(job));
-        let Some((queue, position)) = find(job.record.queue).zip(position) else {
+        let Some((queue, position)) = find(job.record.queue).zip(job.record.position) else {
             return Ok(None);
         };
         if action != JobAction::Replay {

@@ -1,14 +1,16 @@
 //! Matching a part of a job's arguments, as PostgreSQL's `@>` does for JSON.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::fmt;
 
+use serde::Deserializer;
+use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 /// The text of a part, and the values in it. The latter bounds its depth, and the work for each job.
 const PART_BYTES_MAX: usize = 1 << 10;
 const PART_VALUES_MAX: usize = 32;
-
-type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// What a job's arguments must contain.
 #[derive(Clone, Debug)]
@@ -32,6 +34,15 @@ enum Scalar {
     Literal(String),
 }
 
+/// How a part compares with a value. An object's result is the least of its members' results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Comparison {
+    Differs,
+    /// A member or an item is absent, and nothing differs. In truncated arguments, it may follow the cut.
+    Lacks,
+    Contains,
+}
+
 impl ArgumentsPart {
     /// The error completes a sentence about the text.
     pub fn parse(text: &str) -> Result<Self, String> {
@@ -48,10 +59,26 @@ impl ArgumentsPart {
         }
     }
 
-    /// Of arguments that are truncated, only the values before the cut count.
-    pub(super) fn is_in(&self, arguments: &[u8], is_truncated: bool) -> bool {
-        let closed = is_truncated.then(|| close(arguments));
-        serde_json::from_slice(closed.as_deref().unwrap_or(arguments)).is_ok_and(|raw| self.0.is_in(raw))
+    /// Takes no memory in proportion to the number of values in the arguments.
+    pub(super) fn is_in(&self, arguments: &[u8]) -> bool {
+        self.compare(arguments) == Some(Comparison::Contains)
+    }
+
+    /// Like [`Self::is_in`] for truncated arguments. `None` if the answer depends on the rest.
+    pub(super) fn is_in_start(&self, start: &[u8]) -> Option<bool> {
+        if !b"{[".contains(start.trim_ascii_start().first()?) {
+            return Some(false);
+        }
+        match self.compare(&close(start))? {
+            Comparison::Differs => Some(false),
+            Comparison::Lacks => None,
+            Comparison::Contains => Some(true),
+        }
+    }
+
+    /// `None` if the text is no JSON.
+    fn compare(&self, json: &[u8]) -> Option<Comparison> {
+        Some(self.0.compare(serde_json::from_slice(json).ok()?))
     }
 }
 
@@ -74,17 +101,65 @@ impl Part {
         }
     }
 
-    fn is_in(&self, raw: &RawValue) -> bool {
-        match self {
-            Self::Object(parts) => members(raw).is_some_and(|members| {
-                let has =
-                    |(name, part): &(String, Self)| members.get(name).is_some_and(|raw| part.is_in(raw));
-                parts.iter().all(has)
-            }),
-            Self::Array(parts) => items(raw)
-                .is_some_and(|items| parts.iter().all(|part| items.iter().any(|raw| part.is_in(raw)))),
-            Self::Scalar(wanted) => Scalar::of(raw).as_ref() == Some(wanted),
+    fn compare(&self, raw: &RawValue) -> Comparison {
+        let mut json = serde_json::Deserializer::from_str(raw.get());
+        let compared = match self {
+            Self::Object(parts) if raw.get().starts_with('{') => {
+                json.deserialize_map(WantedMembers(parts)).ok()
+            }
+            Self::Array(parts) if raw.get().starts_with('[') => json.deserialize_seq(WantedItems(parts)).ok(),
+            Self::Scalar(wanted) if Scalar::of(raw).as_ref() == Some(wanted) => Some(Comparison::Contains),
+            _ => None,
+        };
+        compared.unwrap_or(Comparison::Differs)
+    }
+}
+
+/// Compares an object as it is parsed.
+struct WantedMembers<'a>(&'a [(String, Part)]);
+
+impl<'de> Visitor<'de> for WantedMembers<'_> {
+    type Value = Comparison;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Comparison, A::Error> {
+        let mut results = vec![Comparison::Lacks; self.0.len()];
+        while let Some((name, raw)) = members.next_entry::<String, &RawValue>()? {
+            if let Some(at) = self.0.iter().position(|(wanted, _)| *wanted == name) {
+                results[at] = self.0[at].1.compare(raw);
+            }
         }
+        Ok(results.into_iter().min().unwrap_or(Comparison::Contains))
+    }
+}
+
+/// Compares an array as it is parsed.
+struct WantedItems<'a>(&'a [Part]);
+
+impl<'de> Visitor<'de> for WantedItems<'_> {
+    type Value = Comparison;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Comparison, A::Error> {
+        let mut absent = Vec::from_iter(self.0);
+        while let Some(raw) = items.next_element::<&RawValue>()? {
+            let scalar = LazyCell::new(|| Scalar::of(raw));
+            absent.retain(|part| match part {
+                Part::Scalar(wanted) => scalar.as_ref() != Some(wanted),
+                nested => nested.compare(raw) != Comparison::Contains,
+            });
+        }
+        Ok(if absent.is_empty() {
+            Comparison::Contains
+        } else {
+            Comparison::Lacks
+        })
     }
 }
 
@@ -114,7 +189,7 @@ impl Scalar {
     }
 }
 
-fn members(raw: &RawValue) -> Option<Members<'_>> {
+fn members(raw: &RawValue) -> Option<BTreeMap<String, &RawValue>> {
     let text = Some(raw.get()).filter(|text| text.starts_with('{'))?;
     serde_json::from_str(text).ok()
 }
@@ -156,9 +231,8 @@ fn close(start: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn matches(part: &str, arguments: &str, is_truncated: bool) -> bool {
-        let part = ArgumentsPart::parse(part).unwrap();
-        part.is_in(arguments.as_bytes(), is_truncated)
+    fn matches(part: &str, arguments: &str) -> bool {
+        ArgumentsPart::parse(part).unwrap().is_in(arguments.as_bytes())
     }
 
     #[test]
@@ -180,19 +254,22 @@ mod tests {
             (r#"{"user":{"tags":["a","b"]}}"#, false),
             ("[170]", false),
         ] {
-            assert_eq!(matches(part, arguments, false), expected, "{part}");
+            assert_eq!(matches(part, arguments), expected, "{part}");
         }
-        assert!(!matches("[1]", "[1] is no JSON", false));
+        assert!(!matches("[1]", "[1] is no JSON"));
     }
 
     #[test]
-    fn no_cut_makes_arguments_match_what_they_lack() {
+    fn start_decides_as_the_whole_does_once_it_has_the_value() {
         let arguments = r#"{"a":[{"q":"\\\",]"},[3]],"order":175,"text":"x, y"}"#;
         for end in 0..arguments.len() {
             let start = &arguments[..end];
-            assert!(!matches(r#"{"order":17}"#, start, true), "{start}");
-            assert_eq!(matches(r#"{"order":175}"#, start, true), start.contains("175,"));
-            assert_eq!(matches(r#"{"a":[{}]}"#, start, true), start.contains("},"));
+            let decide = |part| ArgumentsPart::parse(part).unwrap().is_in_start(start.as_bytes());
+            let has_order = start.contains("175,");
+            assert_eq!(decide(r#"{"order":17}"#), has_order.then_some(false), "{start}");
+            assert_eq!(decide(r#"{"order":175}"#), has_order.then_some(true), "{start}");
+            assert_eq!(decide(r#"{"a":[{}]}"#), start.contains("},").then_some(true));
+            assert_eq!(decide(r#"{"text":"x, y"}"#), None);
         }
     }
 

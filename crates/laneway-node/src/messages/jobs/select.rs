@@ -1,12 +1,15 @@
 //! The one filter for listing jobs, counting them and acting on them. Partitions apply its [`JobFilter`], and
 //! the gateway applies the rest to what they return.
 
+pub(crate) mod bodies;
+
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobFilter, JobState, JobView, Listed};
+use laneway_core::internal::jobs::{JobFilter, JobKey, JobState, JobView, Listed};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
+use self::bodies::{Candidate, Matches};
 use super::arguments::ArgumentsPart;
 use super::errors::failed;
 use super::list::{LISTED_JOB_BYTES, ListJobs, format_cursor, resume};
@@ -17,7 +20,7 @@ use crate::access::Principal;
 use crate::api::{ErrorCode, RequestError};
 use crate::budget::{self, Grant};
 use crate::messages::leader::Leader;
-use crate::messages::{Messages, Page, PageRequest, validate};
+use crate::messages::{Messages, PageRequest, validate};
 use crate::routing::AtLeader;
 
 /// Jobs that one scan reads. It reads fewer while memory is short.
@@ -53,7 +56,21 @@ pub struct JobSelection {
     pub caller: Principal,
 }
 
+/// A page of the jobs that match a [`JobSelection`].
+#[derive(Debug)]
+pub struct SelectedJobs {
+    pub items: Vec<JobStatus>,
+    pub next_cursor: Option<String>,
+    /// In a search by arguments, the jobs that may match but could not be searched in full.
+    pub unsearched: Option<u64>,
+}
+
 impl JobSelection {
+    /// `None` unless it is a search by arguments.
+    pub(super) fn count_unsearched(&self, matches: &Matches) -> Option<u64> {
+        self.arguments.as_ref().map(|_| matches.unsearched.len() as u64)
+    }
+
     /// Whether it selects all jobs of the queues that it includes.
     pub(super) fn is_whole_queues(&self) -> bool {
         let whole = JobFilter {
@@ -102,12 +119,16 @@ impl Messages {
         &'a self,
         mut selection: JobSelection,
         page: &'a PageRequest,
-    ) -> Response<'a, Page<JobStatus>> {
+    ) -> Response<'a, SelectedJobs> {
         Box::pin(async move {
             if !selection.is_search() && !selection.with_arguments {
                 let mut page = self.jobs(selection.filter.clone(), page).await?;
                 page.items.retain(|status| selection.matches(&status.job));
-                return Ok(page);
+                return Ok(SelectedJobs {
+                    items: page.items,
+                    next_cursor: page.next_cursor,
+                    unsearched: None,
+                });
             }
             let cursor: Option<String> = validate::page(page).map_err(failed)?;
             resume(&mut selection.filter, cursor.as_deref())?;
@@ -125,24 +146,46 @@ impl Messages {
                 let (jobs, end) = self.scan_selected(&selection, false, &grant).await?;
                 found.extend(jobs);
                 selection.filter.before = end;
-                let bytes: u64 = found.iter().map(|(_, job)| job.bytes()).sum();
-                if end.is_none() || found.len() >= limit || bytes > grant.bytes() / 2 {
+                if end.is_none() || found.len() >= limit || bytes_of(&found) > grant.bytes() / 2 {
                     break;
                 }
             }
-            if found.len() > limit {
-                found.truncate(limit);
-                selection.filter.before = found.last().map(|(key, _)| *key);
-            }
-            let items: Vec<JobStatus> = found.into_iter().map(|(_, job)| job).collect();
-            grant.keep(items.iter().map(JobStatus::bytes).sum());
-            let next_cursor = selection.filter.before.map(format_cursor);
-            Ok(Page { items, next_cursor })
+            grant.keep(bytes_of(&found));
+            let scanned = (found, selection.filter.before);
+            let mut matches = self
+                .search_bodies(selection.arguments.as_ref(), scanned, false)
+                .await?;
+            matches.truncate(limit);
+            Ok(SelectedJobs {
+                unsearched: selection.count_unsearched(&matches),
+                next_cursor: matches.end.map(format_cursor),
+                items: matches.jobs.into_iter().map(|(_, job)| job).collect(),
+            })
         })
     }
 
+    /// One batch of the matching jobs. `applies_to` is an action's own condition.
+    pub(super) async fn match_batch(
+        &self,
+        selection: &JobSelection,
+        grant: Grant,
+        only_open: bool,
+        applies_to: Option<impl Fn(&JobView) -> bool>,
+    ) -> Result<Matches, RequestError> {
+        let (mut found, end) = self.scan_selected(selection, only_open, &grant).await?;
+        found.retain(|it| {
+            applies_to
+                .as_ref()
+                .is_none_or(|applies_to| applies_to(&it.status.job))
+        });
+        // Holding the scan's reservation while waiting for the bodies' could starve the request.
+        grant.keep(bytes_of(&found));
+        self.search_bodies(selection.arguments.as_ref(), (found, end), applies_to.is_some())
+            .await
+    }
+
     /// Checks the feature level that the arguments need, and reserves the memory for
-    /// [`Self::scan_selected`].
+    /// [`Self::match_batch`].
     pub(super) async fn reserve_scan(&self, selection: &JobSelection) -> Result<Grant, RequestError> {
         self.reserve_jobs(selection, SCAN_JOBS_MAX).await
     }
@@ -159,13 +202,13 @@ impl Messages {
         budget::reserve(bytes * SCAN_JOBS_MIN..=bytes * jobs_max).await
     }
 
-    /// The matches among the next jobs that `grant` has room for.
-    pub(super) async fn scan_selected(
+    /// The candidates among the next jobs that `grant` has room for, and where the scan has stopped.
+    async fn scan_selected(
         &self,
         selection: &JobSelection,
         only_open: bool,
         grant: &Grant,
-    ) -> Result<Listed<JobStatus>, RequestError> {
+    ) -> Result<(Vec<Candidate>, Option<JobKey>), RequestError> {
         let limit = usize::try_from(grant.bytes() / selection.job_bytes()).expect("at most SCAN_JOBS_MAX");
         let scan = Scan {
             only_open,
@@ -179,8 +222,13 @@ impl Messages {
         let mut found = Vec::new();
         for (key, job) in jobs {
             let mut status = JobStatus::from(job);
-            if selection.matches(&status.job) && self.match_arguments(selection, &mut status)? {
-                found.push((key, status));
+            if selection.matches(&status.job) {
+                let is_match = self.match_arguments(selection, &mut status)?;
+                found.extend((is_match != Some(false)).then_some(Candidate {
+                    key,
+                    status,
+                    is_undecided: is_match.is_none(),
+                }));
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -188,12 +236,13 @@ impl Messages {
     }
 
     /// Decrypts the job's values, and leaves it those that the selection asks for. Without their key, a
-    /// listing shows the job without them, but a search fails rather than miss it.
+    /// listing shows the job without them, but a search fails rather than miss it. `None` if the record does
+    /// not hold enough of the arguments to tell whether they match.
     fn match_arguments(
         &self,
         selection: &JobSelection,
         status: &mut JobStatus,
-    ) -> Result<bool, RequestError> {
+    ) -> Result<Option<bool>, RequestError> {
         let open = |mut value| self.keyring.open_body(&mut value).map(|()| value);
         let (frame, progress) = (status.arguments.take().map(open), status.progress.take());
         let frame = match frame.transpose() {
@@ -205,17 +254,20 @@ impl Messages {
             .and_then(log::decode)
             .map(|(arguments, _)| arguments);
         let is_truncated = status.job.record.spec().is_some_and(|spec| spec.is_truncated);
-        let has = |part: &ArgumentsPart| {
-            arguments
-                .as_ref()
-                .is_some_and(|all| part.is_in(all, is_truncated))
+        let is_match = match (&selection.arguments, &arguments) {
+            (None, _) => Some(true),
+            (Some(part), Some(start)) if is_truncated => part.is_in_start(start),
+            (Some(part), all) => all.as_ref().map(|all| part.is_in(all)),
         };
-        let is_match = selection.arguments.as_ref().is_none_or(has);
         if selection.with_arguments {
             (status.arguments, status.progress) = (arguments, progress.and_then(|it| open(it).ok()));
         }
         Ok(is_match)
     }
+}
+
+fn bytes_of(candidates: &[Candidate]) -> u64 {
+    candidates.iter().map(|it| it.status.bytes()).sum()
 }
 
 /// A listing with the frames of the arguments, and the progress of open jobs. Needs feature level 9.

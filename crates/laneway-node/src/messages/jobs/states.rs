@@ -2,7 +2,7 @@
 //! counted by scans, a batch at a time, and so are the open jobs of a queue that also has plain messages.
 
 use laneway_core::ids::Slot;
-use laneway_core::internal::jobs::{JobState, PackId, StateCounts};
+use laneway_core::internal::jobs::{JobState, JobView, PackId, StateCounts};
 use laneway_raft::FeatureLevel;
 
 use super::errors::failed;
@@ -18,14 +18,22 @@ const PACKS: &str = "packs.";
 /// Precedes the cursor of a count that has the finished jobs already.
 const OPEN: &str = "open.";
 
+#[derive(Debug)]
+pub struct CountedJobs {
+    pub counts: StateCounts,
+    pub next_cursor: Option<String>,
+    /// In a search by arguments, the jobs that may match but could not be searched in full.
+    pub unsearched: Option<u64>,
+}
+
 #[doc(hidden)]
 impl Messages {
-    /// One batch of counts, and the cursor of the next. Needs feature level 8.
+    /// One batch of counts. Needs feature level 8.
     pub fn count_job_states<'a>(
         &'a self,
         mut selection: JobSelection,
         cursor: Option<&'a str>,
-    ) -> Response<'a, (StateCounts, Option<String>)> {
+    ) -> Response<'a, CountedJobs> {
         Box::pin(async move {
             let after = |prefix| cursor.and_then(|cursor| cursor.strip_prefix(prefix));
             let mut from = PackId::start_of(Slot(0));
@@ -51,17 +59,25 @@ impl Messages {
                     }
                 }
                 if !only_open {
-                    let next = next.map(|next| PACKS.to_owned() + &packs::format_cursor(next));
-                    return Ok((counts, next));
+                    return Ok(CountedJobs {
+                        counts,
+                        next_cursor: next.map(|next| PACKS.to_owned() + &packs::format_cursor(next)),
+                        unsearched: None,
+                    });
                 }
                 counts[..=JobState::Running as usize].fill(0);
             }
-            let (jobs, end) = self.scan_selected(&selection, only_open, &grant).await?;
-            for (_, status) in jobs {
+            let no_action = None::<fn(&JobView) -> bool>;
+            let matches = self.match_batch(&selection, grant, only_open, no_action).await?;
+            for (_, status) in &matches.jobs {
                 counts[status.job.state as usize] += 1;
             }
             let prefix = if only_open { OPEN } else { "" };
-            Ok((counts, end.map(|end| prefix.to_owned() + &format_cursor(end))))
+            Ok(CountedJobs {
+                counts,
+                next_cursor: matches.end.map(|end| prefix.to_owned() + &format_cursor(end)),
+                unsearched: selection.count_unsearched(&matches),
+            })
         })
     }
 }

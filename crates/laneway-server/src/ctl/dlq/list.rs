@@ -55,10 +55,10 @@ pub(crate) struct ListArgs {
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new(), requires = "queue", conflicts_with_all = ["group", "lane", "since", "until"])]
     error_group: Option<String>,
     /// Only failures in lane queues since a time, or an age such as 2h.
-    #[arg(long, value_name = "TIME", value_parser = times::time_or_age)]
+    #[arg(long, value_name = "TIME", value_parser = times::guessed_time_or_age)]
     since: Option<String>,
     /// Only failures in lane queues up to a time or an age.
-    #[arg(long, value_name = "TIME", value_parser = times::time_or_age)]
+    #[arg(long, value_name = "TIME", value_parser = times::guessed_time_or_age)]
     until: Option<String>,
     /// Maximum number of rows in each table.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]

@@ -4,18 +4,20 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use clap::Args;
+use clap::{Arg, Args};
 use indicatif::ProgressBar;
 use laneway_client::wire::workflows::{JobState, MatchedJobs};
 use laneway_client::{Client, ClientError, JobAction, JobQuery};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::list::FilterArgs;
+use super::unsearched;
 use crate::ctl::retry::retrying;
 use crate::ctl::terminal::{self, Exit};
-use crate::ctl::{shown, times};
+use crate::ctl::{fail_after_printing, shown, times};
 
 #[derive(Debug, Args)]
+#[command(mut_args = refuse_ambiguous_times)]
 pub(crate) struct ActionArgs {
     #[command(flatten)]
     filter: FilterArgs,
@@ -25,6 +27,14 @@ pub(crate) struct ActionArgs {
     /// Only count them.
     #[arg(long)]
     pub(super) dry_run: bool,
+}
+
+/// The filter is that of a listing, which guesses what a time means.
+fn refuse_ambiguous_times(arg: Arg) -> Arg {
+    match arg.get_id().as_str() {
+        "since" | "until" => arg.value_parser(times::job_filter(times::Purpose::Action)),
+        _ => arg,
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -41,15 +51,28 @@ enum Pass {
 struct Total {
     matched: u64,
     done: u64,
+    unsearched: Option<u64>,
     newest_at: Option<String>,
     /// A request failed, so `done` may lack some of the jobs that it changed.
     was_interrupted: bool,
 }
 
+impl Total {
+    fn add_unsearched_to(&self, mut report: Value) -> Value {
+        if let Some(count) = self.unsearched {
+            report["unsearched"] = count.into();
+        }
+        report
+    }
+}
+
 pub(super) async fn count(filter: &FilterArgs, client: &Client, json: bool) -> Result<String> {
     let (pass, bar) = (Pass::Count, terminal::progress_of("jobs", None));
-    let count = pass.run(client, filter.query(), &bar).await?.matched;
-    shown(json, &json!({"matched": count}), |_| format!("{count}\n"))
+    let total = pass.run(client, filter.query(), &bar).await?;
+    drop(bar);
+    filter.note_if_incomplete(total.unsearched);
+    let report = total.add_unsearched_to(json!({"matched": total.matched}));
+    shown(json, &report, |_| format!("{}\n", total.matched))
 }
 
 impl ActionArgs {
@@ -77,25 +100,33 @@ impl ActionArgs {
         let count = total.matched;
         if !self.dry_run && count > 0 {
             if !yes {
+                self.filter.note_if_incomplete(total.unsearched);
                 let range = times::describe_range(query.since.as_deref(), query.until.as_deref());
                 terminal::confirm(&format!("This will {verb} {count} {what}{range}. Continue?"))?;
             }
             // Jobs that come after the count are not among those that the user agreed to.
             query.until = total.newest_at.take();
-            total.done = act(action, client, query, count).await?;
+            let acted = act(action, client, query, count).await?;
+            total.done = acted.done;
+            // Both passes have met the same jobs, perhaps through different nodes.
+            total.unsearched = total.unsearched.zip(acted.unsearched).map(|(a, b)| a.max(b));
         }
         let (done, left) = (total.done, count.saturating_sub(total.done));
-        let report = json!({"matched": count, "done": done, "dryRun": self.dry_run});
-        shown(json, &report, |_| match left {
+        let report = total.add_unsearched_to(json!({"matched": count, "done": done, "dryRun": self.dry_run}));
+        let output = shown(json, &report, |_| match left {
             _ if self.dry_run => format!("would {verb} {count} {what}\n"),
             0 => format!("{past} {done} {what}\n"),
             _ => format!("{past} {done} {what}; {left} had changed meanwhile or could not be changed\n"),
-        })
+        })?;
+        match self.filter.incompleteness(total.unsearched) {
+            Some(problem) => fail_after_printing(&output, &problem),
+            None => Ok(output),
+        }
     }
 }
 
-/// Acts on `count` jobs, and returns how many it changed, also in batches whose responses were lost.
-async fn act(action: JobAction, client: &Client, mut query: JobQuery, count: u64) -> Result<u64> {
+/// Acts on `count` jobs. `done` includes those that it changed in batches whose responses were lost.
+async fn act(action: JobAction, client: &Client, mut query: JobQuery, count: u64) -> Result<Total> {
     let start = match action {
         JobAction::Cancel => after_last_cancellation(client).await?,
         _ => None,
@@ -104,11 +135,12 @@ async fn act(action: JobAction, client: &Client, mut query: JobQuery, count: u64
     let total = Pass::Act(action).run(client, query.clone(), &bar).await?;
     let most = count.saturating_sub(total.matched - total.done);
     if total.done >= most {
-        return Ok(total.done);
+        return Ok(total);
     }
     if action != JobAction::Cancel {
         // Only the same action, or the end of a backoff, takes a job out of these filters.
-        return Ok(if total.was_interrupted { most } else { total.done });
+        let done = if total.was_interrupted { most } else { total.done };
+        return Ok(Total { done, ..total });
     }
     // The jobs that no batch mentioned were cancelled, or have ended by themselves.
     (query.state, query.since, query.until) = (Some(JobState::Cancelled), start, None);
@@ -119,7 +151,10 @@ async fn act(action: JobAction, client: &Client, mut query: JobQuery, count: u64
             total.done
         )
     };
-    Ok(recount.with_context(context)?.matched.clamp(total.done, most))
+    let recount = recount.with_context(context)?;
+    // A cancelled job has lost the part of its arguments that may have matched.
+    let done = (recount.matched + recount.unsearched.unwrap_or(0)).clamp(total.done, most);
+    Ok(Total { done, ..total })
 }
 
 /// A time that divides the project's past cancellations from later ones, by the broker's clock. `None` if
@@ -151,6 +186,7 @@ impl Pass {
 
     async fn run(self, client: &Client, mut query: JobQuery, bar: &ProgressBar) -> Result<Total> {
         let (mut total, acts) = (Total::default(), matches!(self, Self::Act(_)));
+        total.unsearched = Some(0);
         let has_failed = Cell::new(false);
         loop {
             // The first request is not retried, so that a wrong address fails at once.
@@ -174,6 +210,7 @@ impl Pass {
             let batch = batch?;
             total.matched += batch.matched;
             total.done += batch.done;
+            total.unsearched = unsearched::add(total.unsearched, batch.unsearched);
             total.newest_at = total.newest_at.or(batch.newest_at);
             bar.set_position(total.matched);
             query.cursor = batch.next_cursor;

@@ -7,10 +7,10 @@ use laneway_client::wire::workflows::{JobNames, JobPage, JobState, JobStates, Pe
 use laneway_client::{Client, JobQuery};
 
 use super::holds::Holds;
-use super::{Paging, more, skip_empty_pages};
+use super::{Paging, more, skip_empty_pages, unsearched};
 use crate::ctl::overview::gap_lines;
 use crate::ctl::table::Table;
-use crate::ctl::{shown, times};
+use crate::ctl::{shown, terminal, times};
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct FilterArgs {
@@ -26,7 +26,7 @@ pub(crate) struct FilterArgs {
     /// Only those whose error contains this text, in any case.
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
-    /// Only those whose first 4 KiB of arguments contain this JSON object or array, such as '{"order": 17}'.
+    /// Only those whose arguments contain this JSON object or array, such as '{"order": 17}'.
     #[arg(long, value_name = "JSON", value_parser = NonEmptyStringValueParser::new())]
     arguments: Option<String>,
     /// Only those that are waiting (for a time, a retry or a step), ready (due, also if paused), running,
@@ -34,10 +34,10 @@ pub(crate) struct FilterArgs {
     #[arg(long)]
     state: Option<JobState>,
     /// Only those that ended, or else were sent, within an age such as 24h or since an RFC 3339 time.
-    #[arg(long, value_name = "WHEN", value_parser = times::time_or_seconds)]
+    #[arg(long, value_name = "WHEN", value_parser = times::job_filter(times::Purpose::Listing))]
     since: Option<String>,
     /// Only those that ended, or else were sent, at least an age such as 1h ago or up to an RFC 3339 time.
-    #[arg(long, value_name = "WHEN", value_parser = times::time_or_seconds)]
+    #[arg(long, value_name = "WHEN", value_parser = times::job_filter(times::Purpose::Listing))]
     until: Option<String>,
 }
 
@@ -49,6 +49,19 @@ impl FilterArgs {
         (query.since, query.until) = (self.since.clone(), self.until.clone());
         query.arguments.clone_from(&self.arguments);
         query
+    }
+
+    /// Why the jobs that were found may not be all that match.
+    pub(super) fn incompleteness(&self, unsearched: Option<u64>) -> Option<String> {
+        self.arguments
+            .as_ref()
+            .and_then(|_| unsearched::problem(unsearched))
+    }
+
+    pub(super) fn note_if_incomplete(&self, unsearched: Option<u64>) {
+        if let Some(problem) = self.incompleteness(unsearched) {
+            terminal::note(&problem);
+        }
     }
 }
 
@@ -68,6 +81,7 @@ impl ListArgs {
             client.jobs(&query, self.paging.limit).await
         })
         .await?;
+        self.filter.note_if_incomplete(page.unsearched);
         let holds = Holds::read(client, &page.jobs, json).await;
         shown(json, &page, |page| job_table(page, &holds))
     }
@@ -96,16 +110,19 @@ fn job_table(page: &JobPage, holds: &Holds) -> String {
 
 pub(super) async fn states(filter: &FilterArgs, client: &Client, json: bool) -> Result<String> {
     let (mut query, mut sum) = (filter.query(), JobStates::default());
+    sum.unsearched = Some(0);
     loop {
         let mut batch = client.count_job_states(&query).await?;
         for ((_, sum), (_, count)) in by_state(&mut sum).into_iter().zip(by_state(&mut batch)) {
             *sum += *count;
         }
+        sum.unsearched = unsearched::add(sum.unsearched, batch.unsearched);
         query.cursor = batch.next_cursor;
         if query.cursor.is_none() {
             break;
         }
     }
+    filter.note_if_incomplete(sum.unsearched);
     let mut table = Table::new(["STATE", "JOBS"]);
     for (state, count) in by_state(&mut sum) {
         table.row([state.to_owned(), count.to_string()]);

@@ -54,7 +54,7 @@ pub(crate) struct Due {
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     pub(crate) delay: Option<u32>,
     /// Deliver at this time, such as 2027-08-01T10:00:00Z.
-    #[arg(long, value_name = "TIME", visible_alias = "at")]
+    #[arg(long, value_name = "TIME", visible_alias = "at", value_parser = crate::ctl::times::time)]
     pub(crate) deliver_at: Option<String>,
 }
 

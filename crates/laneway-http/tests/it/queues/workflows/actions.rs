@@ -1,5 +1,7 @@
 //! Listing, counting and acting on jobs by one filter.
 
+mod times;
+
 use std::time::Duration;
 
 use laneway_node::FeatureLevel;

@@ -73,12 +73,92 @@ async fn arguments_find_open_and_packed_jobs_and_limit_an_action() {
     assert!(packed["arguments"].as_str().unwrap().contains(r#""order":17"#) && packed["result"].is_null());
     let bare = read(broker, &format!("/v1/jobs?{ORDER_17}")).await;
     assert_eq!(column(&bare["jobs"], "/arguments"), json!([null, null, null]));
-    assert_eq!(count(broker, "arguments=%7B%22late%22:1%7D").await, 0);
+    assert_eq!(count(broker, "arguments=%7B%22late%22:1%7D").await, 1);
 
     assert_eq!(by_state(broker, ORDER_17).await.0, [0, 1, 1, 1, 0, 0, 0]);
     assert_eq!(act(broker, &format!("replay?{ORDER_17}")).await, 0);
     assert_eq!(act(broker, &format!("cancel?{ORDER_17}")).await, 2);
     assert_eq!(by_state(broker, "queue=q").await, ([0, 1, 0, 100, 0, 2, 0], 1));
+}
+
+/// A job whose order follows `padding` bytes.
+fn late_order(order: u64, padding: usize) -> Value {
+    let body = format!(r#"{{"text":"{}","order":{order}}}"#, "x".repeat(padding));
+    json!({"body": body, "keep": "1h"})
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_reads_all_of_a_job_that_has_its_message_and_counts_the_others() {
+    let (_leader, others) = Broker::start_spread::<4>().await;
+    let broker = &others[0];
+    create_pair(broker, "q").await;
+    let early = format!(r#"{{"order":18,"text":"{}"}}"#, "x".repeat(5_000));
+    for (job, how) in [
+        (late_order(17, 5_000), "ack"),
+        (json!({"body": early, "keep": "1h"}), "ack"),
+        (late_order(17, 5_000), "dead-letter"),
+    ] {
+        send(broker, "q", json!([job])).await;
+        end(broker, "q", how, &Value::Null).await;
+    }
+    let failed = "/v1/jobs?state=failed";
+    broker
+        .until(failed, |page| page["jobs"][0]["hasDeadLetter"] == true)
+        .await;
+    let mut delayed = late_order(17, 200_000);
+    delayed["delay"] = json!(3_000);
+    send(
+        broker,
+        "q",
+        json!([late_order(17, 200_000), late_order(18, 200_000), delayed]),
+    )
+    .await;
+    next(broker, "q").await;
+    send_to_slot(broker, "q", 1, json!([late_order(17, 5_000)])).await;
+
+    assert_eq!(by_state(broker, ORDER_17).await.0, [1, 1, 1, 0, 1, 0, 0]);
+    for route in ["jobs", "job-count", "job-states"] {
+        let batch = read(broker, &format!("/v1/{route}?{ORDER_17}")).await;
+        assert_eq!(batch["unsearched"], 1, "{route}");
+    }
+    let (mut listed, mut unsearched, mut cursor) = (0, 0, Some(String::new()));
+    while let Some(at) = cursor {
+        let page = read(broker, &format!("/v1/jobs?{ORDER_17}&limit=1&cursor={at}")).await;
+        listed += page["jobs"].as_array().unwrap().len();
+        unsearched += page["unsearched"].as_u64().unwrap();
+        cursor = page["nextCursor"].as_str().map(str::to_owned);
+    }
+    assert_eq!((listed, unsearched), (4, 1));
+
+    assert_eq!(act(broker, &format!("replay?{ORDER_17}")).await, 1);
+    let target = format!("/v1/job-actions/cancel?{ORDER_17}");
+    let cancelled = broker.request("POST", &target, "").await.expect(200).json();
+    assert_eq!(json!([cancelled["done"], cancelled["unsearched"]]), json!([4, 0]));
+    assert_eq!(by_state(broker, "").await.0, [0, 1, 0, 2, 0, 4, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_of_many_large_encrypted_jobs_takes_several_batches() {
+    let broker = &Broker::start_with_keys(&[EncryptionKey([7; 32])]).await;
+    create(
+        broker,
+        json!({"name": "q", "encryptionEnabled": true, "maxMessageBytes": 4 << 20}),
+    )
+    .await;
+    for order in [17, 18].repeat(5) {
+        send(broker, "q", json!([late_order(order, 4_000_000)])).await;
+    }
+    assert_eq!(by_state(broker, ORDER_17).await, ([0, 5, 0, 0, 0, 0, 0], 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_below_level_10_counts_the_jobs_that_it_could_not_search() {
+    let broker = &Broker::start_at(FeatureLevel::RELEASE_0_9).await;
+    create(broker, json!({"name": "q"})).await;
+    send(broker, "q", json!([late_order(17, 5_000), late_order(17, 0)])).await;
+    let target = format!("/v1/job-actions/cancel?{ORDER_17}");
+    let cancelled = broker.request("POST", &target, "").await.expect(200).json();
+    assert_eq!(json!([cancelled["done"], cancelled["unsearched"]]), json!([1, 1]));
 }
 
 /// Runs jobs of one tenant, which share a slot, until they are packed. Returns their ids.

@@ -250,3 +250,70 @@ async fn producer_learns_the_command_that_creates_its_queue() {
         json!(["ready", null])
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn refused_job_creates_no_queue() {
+    let broker = &Broker::start().await;
+    for (mut job, status, cause) in [
+        (json!({"arguments": "x".repeat(300_000)}), 413, "maxMessageBytes"),
+        (json!({"priority": 10}), 400, "priority"),
+        (json!({"keep": 1}), 400, "keep"),
+        (json!({"ttl": 0}), 400, "ttl"),
+        (json!({"delay": "367d"}), 400, "delay"),
+        (json!({"maxAttempts": 0}), 400, "maxAttempts"),
+        (json!({"groupId": "acme"}), 400, "groupId"),
+        (json!({"uniqueKey": "k", "dedupId": "d"}), 400, "uniqueKey"),
+        (json!({"attributes": {"a b": "c"}}), 400, "attribute"),
+    ] {
+        job["name"] = json!("n");
+        assert_message(&send_job(broker, job).await, status, cause);
+        assert_eq!(names(broker).await, json!([]), "{cause}");
+    }
+    send_job(broker, json!({"name": "n"})).await.expect(201);
+    assert_eq!(names(broker).await, json!(["q", "q-dead"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_transaction_creates_no_queue_or_group() {
+    let broker = &Broker::start().await;
+    create(broker, json!({"name": "q"})).await;
+    broker.push_numbers("lanes", "a", 0..1).await;
+    let transact = async |body: String| {
+        let operations = json!([
+            {"type": "push", "items": [{"queue": "new", "payload": 1}]},
+            {"type": "sendMessage", "queue": "q", "message": {"body": body}},
+        ]);
+        let position = json!({"queue": "lanes", "partition": "a", "consumerGroup": "g", "offset": 0});
+        let request = json!({"operations": operations, "positions": [position]});
+        broker.post("/api/v1/transaction", &request).await
+    };
+    let exist = async || {
+        let groups = broker.get("/api/v1/consumer-groups").await.body;
+        let has_queue = broker.node.known_queue("new").is_some();
+        [groups.contains(r#""g""#), has_queue]
+    };
+    transact("x".repeat(300_000)).await.expect(413);
+    assert_eq!(exist().await, [false; 2]);
+    assert_eq!(transact("x".to_owned()).await.json()["success"], true);
+    assert_eq!(exist().await, [true; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn push_that_is_too_large_for_a_command_creates_no_queue() {
+    let broker = &Broker::start().await;
+    let item = laneway_node::PushItem {
+        queue: "new".into(),
+        lane: "a".into(),
+        transaction_id: "".into(),
+        trace_id: None,
+        producer: None,
+        payload: vec![b'1'; 1 << 20].into(),
+    };
+    let request = laneway_node::PushRequest {
+        request_id: None,
+        items: vec![item; 128],
+    };
+    let error = broker.node.push(request).await.unwrap_err();
+    assert_eq!(error.class, laneway_node::ErrorClass::TooLarge);
+    assert!(broker.node.known_queue("new").is_none());
+}
