@@ -164,7 +164,7 @@ impl MessageQueue {
         self.client.get(&self.peek_path(state, limit, cursor)).await
     }
 
-    /// Superseded by [`Self::start_redrive_with`]. Drops messages older than their destination's retention.
+    /// Superseded by [`Self::start_redrive_with`]. Skips messages older than their destination's retention.
     pub async fn start_redrive(&self, request: &RedriveRequest) -> Result<Redrive, ClientError> {
         self.client.post(&self.path(&["redrives"]), request).await
     }

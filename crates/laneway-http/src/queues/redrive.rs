@@ -24,8 +24,8 @@ pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response
         None => None,
     };
     let on_expired = match body.on_expired {
-        None | Some(wire::OnExpired::Drop) => OnExpired::Drop,
-        Some(wire::OnExpired::Skip) => OnExpired::Skip,
+        Some(wire::OnExpired::Drop) => OnExpired::Drop,
+        None | Some(wire::OnExpired::Skip) => OnExpired::Skip,
         Some(wire::OnExpired::Renew) => OnExpired::Renew,
         Some(other) => {
             return Err(ApiError::bad_request(format!(

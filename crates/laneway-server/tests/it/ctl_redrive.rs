@@ -70,8 +70,9 @@ async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_dead_letters_stay_unless_the_user_chooses() {
     let lines = [
+        ("--dry-run", 0, "would move 0 message(s) and skip 1"),
         (
-            "--dry-run",
+            "--on-expired drop --dry-run",
             0,
             "would move 0 message(s) and skip 0; 1 would expire",
         ),
@@ -91,19 +92,8 @@ async fn expired_dead_letters_stay_unless_the_user_chooses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_that_can_only_drop_needs_consent() {
     let lines = [
-        ("--dry-run", 0, "cannot predict"),
-        ("", 2, "pass --on-expired drop"),
+        ("", 1, "needs feature level 3"),
         ("--on-expired drop", 0, "0 moved, 0 skipped, 1 expired"),
     ];
     check(FeatureLevel::SCALE_OUT, "--to brief ", &lines).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_that_can_only_drop_moves_young_messages_unasked() {
-    check(
-        FeatureLevel::SCALE_OUT,
-        "",
-        &[("", 0, "1 moved, 0 skipped, 0 expired")],
-    )
-    .await;
 }

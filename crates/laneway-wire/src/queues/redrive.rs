@@ -35,12 +35,12 @@ pub struct RedriveOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub dry_run: Option<bool>,
-    /// For messages older than their destination's retention. Default `drop`.
+    /// For messages older than their destination's retention. Default `skip`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_expired: Option<OnExpired>,
 }
 
-/// Starts a redrive that drops expired messages. [`RedriveOptions`] offers the other choices.
+/// Starts a redrive that skips expired messages. [`RedriveOptions`] offers the other choices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RedriveRequest {

@@ -160,11 +160,13 @@ async fn on_expired_chooses_what_happens_to_old_dead_letters() {
         .await
         .unwrap();
     for (policy, dry_run, counts) in [
-        (None, true, [0, 0, 2]),
+        (None, true, [0, 2, 0]),
+        (Some("drop"), true, [0, 0, 2]),
         (Some("Renew"), true, [2, 0, 0]),
         (Some("skip"), true, [0, 2, 0]),
         (Some("skip"), false, [0, 2, 0]),
-        (None, false, [0, 0, 2]),
+        (None, false, [0, 2, 0]),
+        (Some("drop"), false, [0, 0, 2]),
     ] {
         let body = json!({"destinationQueueId": "brief", "onExpired": policy, "dryRun": dry_run});
         assert_eq!(redrive(broker, body).await, json!(counts), "{policy:?} {dry_run}");
@@ -182,7 +184,7 @@ async fn redrive_from_before_an_upgrade_finishes_by_its_old_rules() {
         409,
         "conflict",
     );
-    let body = json!({"destinationQueueId": "other", "maxMessagesPerSecond": 2});
+    let body = json!({"destinationQueueId": "other", "maxMessagesPerSecond": 2, "onExpired": "drop"});
     let started = call(&broker, "POST /dlq/redrives", body).await.expect(201).json();
     let broker = &broker.restart().await;
     assert_eq!(broker.node.finalize_upgrade().await, Ok(FeatureLevel::LATEST));

@@ -1,19 +1,15 @@
 //! Starting, following and cancelling redrives.
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow};
 use clap::{Args, Subcommand};
 use laneway_client::wire::dead_letters::RedriveDetails;
 use laneway_client::wire::queues::{OnExpired, Redrive, RedriveOptions, RedriveStatus};
-use laneway_client::{Client, ClientError, MessageQueue};
-use laneway_node::messages::REDRIVE_RATE_DEFAULT;
+use laneway_client::{Client, MessageQueue};
 
 use crate::ctl::retry::{POLL_INTERVAL, retrying};
 use crate::ctl::table::{Table, masked};
-use crate::ctl::terminal::{Exit, note, progress};
+use crate::ctl::terminal::{note, progress};
 use crate::ctl::{fail_after_printing, shown};
-
-/// Allows for a slow redrive and for this machine's clock.
-const EXPIRY_MARGIN_SECONDS: u64 = 600;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RedriveCommand {
@@ -109,10 +105,7 @@ impl RedriveCommand {
                 options.max_messages_per_second = *rate;
                 options.dry_run = Some(*dry_run);
                 options.on_expired = *on_expired;
-                (
-                    start(client, &client.message_queue(queue), options).await?,
-                    !no_wait,
-                )
+                (start(&client.message_queue(queue), options).await?, !no_wait)
             }
             Self::Get { which, wait } => (which.find(client).await?, *wait),
             Self::Cancel(which) => {
@@ -147,105 +140,20 @@ impl RedriveCommand {
     }
 }
 
-/// Starts a redrive that drops nothing unless the user chose that.
-async fn start(client: &Client, queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
-    let has_chosen = options.on_expired.is_some();
-    // Release 0.2 always drops, and rejects the field.
-    options.on_expired.take_if(|policy| *policy == OnExpired::Drop);
-    if options.dry_run == Some(true) {
-        return dry_run(queue, options).await;
-    }
-    if has_chosen {
-        return Ok(queue.start_redrive_with(&options).await?);
-    }
-    let mut dry_run = options.clone();
-    dry_run.dry_run = Some(true);
-    let Redrive {
-        expired, remaining, ..
-    } = queue.start_redrive_with(&dry_run).await?;
-    if expired > 0 {
-        note(&format!(
-            "{expired} message(s) are older than their destination's retention and stay in the queue: pass --on-expired renew to move them too, or drop to delete them"
-        ));
-    }
-    options.on_expired = Some(OnExpired::Skip);
-    match queue.start_redrive_with(&options).await {
-        Err(refusal) if rejects_policy(&refusal) => {
-            if may_expire(client, queue, &options, remaining).await? {
-                note(&refusal.to_string());
-                bail!(Exit::Usage(
-                    "this cluster drops messages older than their destination's retention: finish its upgrade, or pass --on-expired drop"
-                ));
-            }
-            options.on_expired = None;
-            Ok(queue.start_redrive_with(&options).await?)
+/// Says how many messages the default policy leaves behind, and how to move them.
+async fn start(queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
+    if options.on_expired.is_none() {
+        let mut prediction = options.clone();
+        (prediction.dry_run, prediction.on_expired) = (Some(true), Some(OnExpired::Drop));
+        let Redrive { expired, .. } = queue.start_redrive_with(&prediction).await?;
+        if expired > 0 {
+            note(&format!(
+                "{expired} message(s) are older than their destination's retention and stay in the queue: pass --on-expired renew to move them too, or drop to delete them"
+            ));
         }
-        started => Ok(started?),
-    }
-}
-
-/// Warns if the cluster cannot predict expiry.
-async fn dry_run(queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
-    let predicted = queue.start_redrive_with(&options).await?;
-    if options.on_expired.is_none() && predicted.expired == 0 && predicted.remaining > 0 {
         options.on_expired = Some(OnExpired::Skip);
-        if queue
-            .start_redrive_with(&options)
-            .await
-            .is_err_and(|error| rejects_policy(&error))
-        {
-            note(
-                "until its upgrade is finalized, this cluster cannot predict which messages are older than their destination's retention; a redrive would drop them",
-            );
-        }
     }
-    Ok(predicted)
-}
-
-/// For a request that was accepted without `onExpired`: whether the cluster is too old for that field.
-fn rejects_policy(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(refusal) if refusal.status == 400 || refusal.code == "conflict")
-}
-
-/// For a cluster whose dry run does not predict expiry: whether the oldest message could outlive a
-/// destination's retention before `count` messages have moved.
-async fn may_expire(
-    client: &Client,
-    queue: &MessageQueue,
-    options: &RedriveOptions,
-    count: u64,
-) -> Result<bool> {
-    let Some(oldest) = queue.peek(None, 1, None).await?.messages.pop() else {
-        return Ok(false);
-    };
-    let destinations = match &options.destination_queue_id {
-        Some(destination) => vec![client.message_queue(destination).get().await?],
-        None => {
-            let (id, mut sources) = (queue.get().await?.id, client.message_queues().await?);
-            sources.retain(|source| {
-                source
-                    .redrive
-                    .as_ref()
-                    .is_some_and(|policy| policy.dead_letter_queue == id)
-            });
-            // The key may not see every source, and a source may have chosen another dead-letter queue since.
-            let counts = sources.iter().filter_map(|source| source.approximate.as_ref());
-            if counts.map(|counts| counts.dead_lettered).sum::<u64>() < count {
-                return Ok(true);
-            }
-            sources
-        }
-    };
-    let retention = destinations
-        .iter()
-        .map(|queue| queue.retention)
-        .min()
-        .unwrap_or(0);
-    let age = humantime::parse_rfc3339(&oldest.sent_at)?
-        .elapsed()
-        .unwrap_or_default();
-    let rate = options.max_messages_per_second.unwrap_or(REDRIVE_RATE_DEFAULT);
-    Ok(age.as_secs() + count / u64::from(rate) + EXPIRY_MARGIN_SECONDS >= retention.into())
+    Ok(queue.start_redrive_with(&options).await?)
 }
 
 /// Polls until the redrive ends. The bar is drawn only if standard error is a terminal.
