@@ -11,7 +11,7 @@ use laneway_wire::failover::{
     CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX, JOB_NAMES_BYTES_MAX, JOB_NAMES_HEADER,
 };
 use laneway_wire::limits::PREFETCH_ATTEMPTS_MIN;
-use laneway_wire::queues::{OnExhausted, QueueInfo};
+use laneway_wire::queues::QueueInfo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -150,7 +150,7 @@ impl JobWorker {
         };
         let can_dead_letter = info.as_ref().is_none_or(|info| info.redrive.is_some());
         if let Some(info) = info {
-            warn_of_deletion(&info);
+            warn_of_endless_retries(&info);
             let limits = info.limits.unwrap_or_default();
             let per_key = limits.per_key.and_then(|key| key.max_in_flight);
             worker.limits_in_flight = limits.max_in_flight.or(per_key).is_some();
@@ -246,16 +246,9 @@ fn low_limits_fit(limits: &BTreeMap<String, u32>) -> bool {
     low.count() <= JOB_ATTEMPTS_MAX && bytes <= LIMITS_BYTES_MAX
 }
 
-fn warn_of_deletion(queue: &QueueInfo) {
-    let moves = queue.dead_letter_on_retention || queue.dead_letter_on_expiry;
+fn warn_of_endless_retries(queue: &QueueInfo) {
     if queue.redrive.is_none() {
-        tracing::warn!(queue = %queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying unless they were sent with max_attempts at feature level 9, and its retention deletes jobs");
-    } else if !moves && queue.on_exhausted != Some(OnExhausted::Park) {
-        tracing::warn!(
-            queue = %queue.name,
-            retention_seconds = queue.retention,
-            "the queue deletes jobs that wait longer than its retention; set deadLetterOnRetention to keep them"
-        );
+        tracing::warn!(queue = %queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying unless they were sent with max_attempts");
     }
 }
 

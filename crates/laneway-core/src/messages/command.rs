@@ -57,6 +57,10 @@ pub enum MessageCommand {
     /// Needs feature level 9.
     #[doc(hidden)]
     DeletePacked(PackedEntries),
+    /// From now on, a job's record lasts as long as its dead letter, and retention deletes no job that has
+    /// not ended. Needs feature level 10.
+    #[doc(hidden)]
+    KeepJobs,
 }
 
 impl MessageCommand {
@@ -77,7 +81,8 @@ impl MessageCommand {
             | Self::DeleteRecords(_)
             | Self::DeletePacked(_)
             | Self::RaiseRecordLimits
-            | Self::FreeCancels => Vec::new(),
+            | Self::FreeCancels
+            | Self::KeepJobs => Vec::new(),
             Self::Workflow(command) => command.blocks_mut(),
             Self::PackJobs(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
             Self::StorePacks(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
@@ -124,6 +129,10 @@ impl MessageCommand {
             Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 let copies = transfers.iter_mut().filter_map(|moved| moved.to.as_mut());
                 copies.map(|(_, block)| block).collect()
+            }
+            Operation::Control(ControlOp::ReplayEdited(edit)) => {
+                let copy = edit.transfer.to.as_mut().map(|(_, block)| block);
+                copy.into_iter().chain([&mut edit.arguments]).collect()
             }
             Operation::Intervene(actions) => actions
                 .iter_mut()

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::{Append, GiveBack, JobId, Keep, NewLog, Recipient, RestoredJob, Sleep};
+use super::jobs::{Append, EditedReplay, GiveBack, JobId, Keep, NewLog, Recipient, RestoredJob, Sleep};
 use super::settlement::Settlement;
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
@@ -165,6 +165,8 @@ pub enum ControlOp {
     Append(Vec<Append>),
     /// Deletes the memos of a job that has ended, whichever queue it has. The reply is that of `Cancel`.
     ForgetMemos(JobId),
+    /// The reply is that of `Transfer`. Needs feature level 10.
+    ReplayEdited(Box<EditedReplay>),
 }
 
 /// One step of a purge that spares the messages in flight.

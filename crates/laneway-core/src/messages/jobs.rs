@@ -43,6 +43,9 @@ use crate::time::WallTime;
 /// Records of jobs and workflows per partition at which new ones are rejected. Packed ones do not count.
 pub const RECORDS_MAX: usize = 2_000_000;
 
+/// The libraries' default for `keep`. A job gets it if its own is unknown, as after its workflow was deleted.
+pub const KEEP_SECONDS_DEFAULT: u32 = 86_400;
+
 /// What a job's record counts towards its project's stored bytes, beside its error and values. It is about
 /// its memory.
 pub const JOB_RECORD_BYTES: u64 = 512;

@@ -107,6 +107,8 @@ pub enum MessageKey {
     RecordPack(PackId),
     #[doc(hidden)]
     JobLists(JobId),
+    #[doc(hidden)]
+    KeepsJobs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -168,6 +170,8 @@ pub enum MessageRow {
     RecordPack(Box<RecordPack>),
     #[doc(hidden)]
     JobLists(Box<JobLists>),
+    #[doc(hidden)]
+    KeepsJobs,
 }
 
 /// A queue in one partition.

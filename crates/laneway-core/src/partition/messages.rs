@@ -94,6 +94,8 @@ pub struct MessageTables {
     lists: BTreeMap<JobId, Box<JobLists>>,
     has_raised_limits: bool,
     has_free_cancels: bool,
+    /// See [`MessageCommand::KeepJobs`].
+    keeps_jobs: bool,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -208,6 +210,10 @@ impl Engine<'_> {
             MessageCommand::FreeCancels => {
                 self.touch(MessageKey::FreeCancels);
                 self.tables.has_free_cancels = true;
+            }
+            MessageCommand::KeepJobs => {
+                self.touch(MessageKey::KeepsJobs);
+                self.tables.keeps_jobs = true;
             }
             MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {

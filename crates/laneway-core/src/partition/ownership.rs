@@ -51,6 +51,7 @@ impl PartitionMachine {
                 | MessageCommand::Trim
                 | MessageCommand::RaiseRecordLimits
                 | MessageCommand::FreeCancels
+                | MessageCommand::KeepJobs
                 | MessageCommand::PackJobs(_)
                 | MessageCommand::StorePacks(_)
                 | MessageCommand::PackDormant(_),
@@ -132,6 +133,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers
             .iter()
             .all(|moved| owns(moved.receipt.position.lane.slot())),
+        Operation::Control(ControlOp::ReplayEdited(edit)) => owns(edit.position().lane.slot()),
         Operation::Intervene(actions) => actions.iter().all(|(position, _)| owns(position.lane.slot())),
         Operation::Receive(_)
         | Operation::Purge

@@ -153,6 +153,7 @@ impl PartitionMachine {
                 MessageKey::LaneCounter
                 | MessageKey::RaisedLimits
                 | MessageKey::FreeCancels
+                | MessageKey::KeepsJobs
                 | MessageKey::Queue(_)
                 | MessageKey::Acks(_)
                 | MessageKey::Reply(_)

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, MovedKey};
 use laneway_core::messages::{
-    MessageCommand, MessageReply, Operation, Position, Rejection, Transfer, uuid_v7,
+    MessageCommand, MessageReply, Operation, Position, Receipt, Rejection, Transfer, uuid_v7,
 };
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec::Envelope;
@@ -133,6 +133,23 @@ pub(super) async fn scan(
     Ok(page)
 }
 
+/// An entry for each dead letter that exists, which is `None` while something holds it.
+async fn receipts_of(
+    leader: &Leader<'_>,
+    queue: QueueId,
+    ids: Vec<LetterId>,
+) -> Result<Vec<Option<Receipt>>, RequestError> {
+    let present = leader.query(move |tables, _| {
+        let messages = ids
+            .into_iter()
+            .filter_map(|id| tables.message_at(queue, position(id)));
+        messages
+            .map(|message| is_idle(message).then(|| message.receipt()))
+            .collect()
+    });
+    present.await
+}
+
 impl DeadLetters {
     /// Replays or discards as many of `ids` as fit one log entry. `payload` replaces that of a single replay.
     pub(super) async fn resolve_messages(
@@ -144,26 +161,14 @@ impl DeadLetters {
         payload: Option<Bytes>,
     ) -> Result<Stepped, RequestError> {
         let leader = Leader::new(&self.lanes.replicas, self.lanes.replicas.own_partition(group)?)?;
-        let present = leader.query(move |tables, _| {
-            let message = |at: Position| {
-                tables.lane(queue, at.lane)?;
-                tables
-                    .messages_from(at)
-                    .next()
-                    .filter(|message| message.position == at)
-            };
-            let messages = ids.into_iter().map(position).filter_map(message);
-            messages
-                .map(|message| is_idle(message).then(|| message.receipt()))
-                .collect::<Vec<_>>()
-        });
-        let present = present.await?;
+        let present = receipts_of(&leader, queue, ids).await?;
         let mut stepped = Stepped {
             skipped: present.contains(&None).then(|| BUSY.to_owned()),
             ..Stepped::default()
         };
         let receipts: Vec<_> = present.into_iter().flatten().collect();
         let (mut transfers, mut keys, mut blob, mut _reserved) = (Vec::new(), Vec::new(), Vec::new(), None);
+        let mut edited = None;
         if action == Action::Discard {
             transfers.extend(receipts.into_iter().map(|receipt| Transfer { receipt, to: None }));
         } else {
@@ -196,6 +201,7 @@ impl DeadLetters {
                         .quotas
                         .admit_send(&source, [(lane, growth as u64)].into_iter())
                         .await?;
+                    edited = Some((Arc::clone(&source), payload));
                 }
                 let id_key = indexes_ids.then(|| stored.id_key(receipt.position));
                 keys.extend(stored.moved_key(receipt.position).or(id_key));
@@ -206,9 +212,42 @@ impl DeadLetters {
             Box::pin(records.commit(&leader, queue)).await?;
         }
         if !transfers.is_empty() {
-            transfer(&leader, queue, (transfers, keys), blob, &mut stepped).await?;
+            let (count, has_keys) = (transfers.len() as u64, !keys.iter().all(is_message_id));
+            let operation = Box::pin(self.operation(&leader, (transfers, keys), edited, &mut blob)).await?;
+            let reply = leader.propose(MessageCommand::on(queue, operation), blob.into());
+            stepped.processed = transferred(reply.await?)?;
+            if has_keys && stepped.processed < count {
+                stepped.skipped = Some(KEY_TAKEN.to_owned());
+            }
         }
         Ok(stepped)
+    }
+
+    /// `edited` has the source queue and the new payload of the only transfer.
+    async fn operation(
+        &self,
+        leader: &Leader<'_>,
+        (transfers, keys): (Vec<Transfer>, Vec<MovedKey>),
+        edited: Option<(Arc<Queue>, &Bytes)>,
+        blob: &mut Vec<u8>,
+    ) -> Result<Operation, RequestError> {
+        if let Some((source, payload)) = edited {
+            let only = (transfers[0].clone(), keys.first().copied());
+            let edit = leader.edited_replay(&self.lanes.keyring, (&source, payload), only, blob);
+            if let Some(edit) = edit.await? {
+                let action = "editing the dead letter of a job";
+                self.lanes
+                    .router
+                    .require_level(FeatureLevel::RELEASE_0_10, action)
+                    .await?;
+                return Ok(Operation::Control(ControlOp::ReplayEdited(Box::new(edit))));
+            }
+        }
+        Ok(if keys.is_empty() {
+            Operation::Transfer(transfers)
+        } else {
+            Operation::Control(ControlOp::Transfer(transfers, keys))
+        })
     }
 
     /// Whether replayed messages get the rows by which their ids find them.
@@ -298,33 +337,11 @@ impl DeadLetters {
     }
 }
 
-async fn transfer(
-    leader: &Leader<'_>,
-    queue: QueueId,
-    (transfers, keys): (Vec<Transfer>, Vec<MovedKey>),
-    blob: Vec<u8>,
-    stepped: &mut Stepped,
-) -> Result<(), RequestError> {
-    let is_id = |moved: &MovedKey| {
-        moved
-            .sent
-            .is_some_and(|sent| uuid_v7(sent, moved.key) == moved.key)
-    };
-    let (count, has_keys) = (transfers.len() as u64, !keys.iter().all(is_id));
-    let operation = if keys.is_empty() {
-        Operation::Transfer(transfers)
-    } else {
-        Operation::Control(ControlOp::Transfer(transfers, keys))
-    };
-    stepped.processed = transferred(
-        leader
-            .propose(MessageCommand::on(queue, operation), blob.into())
-            .await?,
-    )?;
-    if has_keys && stepped.processed < count {
-        stepped.skipped = Some(KEY_TAKEN.to_owned());
-    }
-    Ok(())
+/// Whether the key only lets the id find the message, and is no unique key.
+fn is_message_id(moved: &MovedKey) -> bool {
+    moved
+        .sent
+        .is_some_and(|sent| uuid_v7(sent, moved.key) == moved.key)
 }
 
 fn transferred(reply: MessageReply) -> Result<u64, RequestError> {

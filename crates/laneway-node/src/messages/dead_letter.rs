@@ -93,8 +93,9 @@ impl Leader<'_> {
             // An expired message would be too old for the dead-letter queue too.
             let has_expired = source.has(Flag::DeadLetterOnExpiry) && info.reason == REASON_EXPIRED;
             // A job that fails after a long wait must also last as a dead letter.
-            let resets_age =
-                source.settings.dead_letter_resets_age || source.has(Flag::DeadLetterOnRetention);
+            let resets_age = source.settings.dead_letter_resets_age
+                || source.has(Flag::DeadLetterOnRetention)
+                || stored.is_job();
             if resets_age || has_expired || is_rejected {
                 let (since, rank) = (info.at, Offset(messages.len() as u64));
                 stored.envelope.retained_since = None;

@@ -7,6 +7,7 @@ pub(crate) mod context;
 pub(crate) mod declared;
 pub(crate) mod delete;
 mod dormant;
+mod edit;
 pub(crate) mod errors;
 pub(crate) mod failures;
 pub(crate) mod find;

@@ -69,7 +69,9 @@ impl Stored {
 
     pub(super) fn is_expired(&self, retention_cutoff: WallTime, now: WallTime) -> bool {
         let age_ms = now.0.saturating_sub(self.sent().0) / 1000;
-        self.retained_since() < retention_cutoff
+        // Retention makes a job a dead letter. Until then it can run.
+        let is_open_job = || self.is_job() && self.envelope.dead_letter.is_none();
+        self.retained_since() < retention_cutoff && !is_open_job()
             || self.envelope.ttl_ms.is_some_and(|ttl_ms| age_ms >= ttl_ms)
     }
 

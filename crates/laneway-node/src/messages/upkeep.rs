@@ -63,6 +63,7 @@ struct Work {
     has_records: bool,
     has_low_limits: bool,
     needs_free_cancels: bool,
+    keeps_jobs: bool,
     has_packable_jobs: bool,
     parked: u64,
 }
@@ -77,6 +78,7 @@ impl Work {
             has_records: tables.has_records(),
             has_low_limits: tables.has_records() && tables.limit_factor() == 1,
             needs_free_cancels: tables.needs_free_cancels(),
+            keeps_jobs: tables.keeps_jobs(),
             has_packable_jobs: tables.has_packable_jobs(),
             parked: tables.parked_workflows() as u64,
             has_queues: tables.queues().next().is_some(),
@@ -123,7 +125,9 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     if !work.has_queues && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }
-    known_level(&owner.replicas)?;
+    if known_level(&owner.replicas)? >= FeatureLevel::RELEASE_0_10 && !work.keeps_jobs {
+        leader.propose(MessageCommand::KeepJobs, Bytes::new()).await?;
+    }
     // One queue's failure must not hold up the others. The next pass retries it.
     let mut error = None;
     for &(queue, limit) in &work.throttled {
@@ -243,7 +247,9 @@ impl Leader<'_> {
     }
 
     async fn expire(&self, queue: QueueId, cutoff: WallTime, counts: bool) -> Result<(), RequestError> {
-        let prefixes = self.expired_prefixes(queue, cutoff).await?;
+        let Some(prefixes) = self.expiry_due(queue, cutoff).await? else {
+            return Ok(());
+        };
         let operation = if counts {
             Operation::Control(ControlOp::Retention(prefixes))
         } else {
@@ -256,13 +262,22 @@ impl Leader<'_> {
     pub(crate) async fn has_expiry_due(&self, now: WallTime) -> Result<bool, RequestError> {
         let work = self.query(move |tables, stamps| Work::find(tables, Stamps { wall: now, ..stamps }));
         for (queue, cutoff) in work.await?.expiries {
-            let prefixes = self.expired_prefixes(queue, cutoff).await?;
-            let is_blocked = self.query(move |tables, _| tables.is_expiry_blocked(queue, &prefixes, cutoff));
-            if !is_blocked.await? {
+            if self.expiry_due(queue, cutoff).await?.is_some() {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// `None` if retention would change nothing, as while the only old job runs.
+    async fn expiry_due(
+        &self,
+        queue: QueueId,
+        cutoff: WallTime,
+    ) -> Result<Option<Vec<ExpiredPrefix>>, RequestError> {
+        let prefixes = self.expired_prefixes(queue, cutoff).await?;
+        self.query(move |tables, _| (!tables.is_expiry_blocked(queue, &prefixes, cutoff)).then_some(prefixes))
+            .await
     }
 
     async fn expired_prefixes(

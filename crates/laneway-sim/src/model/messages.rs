@@ -69,6 +69,7 @@ struct MessageModel {
     workflows: BTreeMap<WorkflowId, Workflow>,
     /// The entries of workflows in record packs, also the expired ones.
     packed_workflows: BTreeMap<WorkflowId, Workflow>,
+    keeps_jobs: bool,
     /// The jobs and workflows whose waiters the current command must wake.
     ended: Vec<u128>,
     choices: Choices,
@@ -139,6 +140,7 @@ impl MessageModel {
             MessageCommand::RaiseRecordLimits => {}
             // It changes only a limit, and which jobs are dormant.
             MessageCommand::FreeCancels => {}
+            MessageCommand::KeepJobs => self.keeps_jobs = true,
             MessageCommand::Workflow(command) => reply = self.run_workflow(command),
             MessageCommand::Queue { queue, operation, .. } if self.must_wait(queue, &operation) => {
                 return MessageReply::Rejected(Rejection::KeyPending);

@@ -140,6 +140,7 @@ fn named_slots(command: &Command) -> Vec<Slot> {
                 appends.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
             Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id)) => vec![id.slot()],
+            Operation::Control(ControlOp::ReplayEdited(edit)) => vec![edit.position().lane.slot()],
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
             other => {

@@ -1,12 +1,13 @@
-//! The forms of feature level 9 that can gain a part.
+//! The forms of feature level 9 that can gain a part, and those of level 10 for dead jobs.
 
 use bytes::Bytes;
 use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::controls::ControlOp;
+use laneway_core::internal::controls::{ControlOp, MovedKey};
 use laneway_core::internal::history::Details;
 use laneway_core::internal::jobs::*;
 use laneway_core::messages::*;
+use laneway_core::rows::{Row, RowKey};
 use laneway_storage::codec::{decode, encode};
 
 use crate::golden::golden;
@@ -51,6 +52,30 @@ fn settle_with_every_part_is_golden() {
     );
     let stored = golden("settlement-1.bin", &encode(&both));
     assert_eq!(decode::<(MessageCommand, QueueAction)>(&stored).unwrap(), both);
+}
+
+#[test]
+fn kept_jobs_and_edited_replays_are_golden() {
+    let edit = EditedReplay {
+        transfer: Transfer {
+            receipt: RECEIPT,
+            to: Some((QueueId(5), Block { at: 6, bytes: 7 })),
+        },
+        key: Some(MovedKey {
+            from: RECEIPT.position,
+            key: 8,
+            sent: None,
+        }),
+        arguments: Block { at: 9, bytes: 10 },
+        is_truncated: true,
+    };
+    let replay = Operation::Control(ControlOp::ReplayEdited(Box::new(edit)));
+    let all = (
+        [MessageCommand::KeepJobs, MessageCommand::on(QueueId(1), replay)],
+        RowKey::Messages(MessageKey::KeepsJobs),
+        Row::Messages(MessageRow::KeepsJobs),
+    );
+    assert_eq!(decode(&golden("kept-jobs-1.bin", &encode(&all))).ok(), Some(all));
 }
 
 #[test]

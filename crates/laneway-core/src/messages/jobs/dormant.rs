@@ -222,9 +222,24 @@ impl DormantPack {
         self.templates.iter().map(|it| (&*it.project, &*it.queue_name))
     }
 
-    pub(crate) fn expiry(&self, at: usize) -> Option<WallTime> {
+    fn expiry(&self, at: usize) -> Option<WallTime> {
         self.end(at)?;
         Some(self.key(at).0.plus_seconds(self.template(at).keep_seconds.into()))
+    }
+
+    /// The job whose `keep` ends first, and when.
+    pub(crate) fn next_to_expire(&self, with_dead_letters: bool) -> Option<(WallTime, usize)> {
+        let first = self.expires?;
+        if !with_dead_letters && self.messages == count(self.ids.len()) {
+            return None;
+        }
+        let jobs = self
+            .indexes()
+            .filter(|at| with_dead_letters || self.position(*at).is_none());
+        let expiries = jobs.filter_map(|at| Some((self.expiry(at)?, at)));
+        // The pack knows its earliest time, which usually ends the search at once.
+        let earliest = expiries.clone().find(|(expires, _)| *expires == first);
+        earliest.or_else(|| expiries.min())
     }
 
     /// The frames of all jobs in their slot's value lane.

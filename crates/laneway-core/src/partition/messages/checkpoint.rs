@@ -18,6 +18,7 @@ impl MessageTables {
             MessageKey::LaneCounter => self.lanes_created > 0,
             MessageKey::RaisedLimits => self.has_raised_limits,
             MessageKey::FreeCancels => self.has_free_cancels,
+            MessageKey::KeepsJobs => self.keeps_jobs,
             MessageKey::Queue(id) => self.queues.contains_key(&id),
             MessageKey::Lane(id) => self.lanes.contains_key(&id),
             MessageKey::Page(page) => self.pages.contains_key(&page),
@@ -42,6 +43,7 @@ impl MessageTables {
             MessageKey::LaneCounter => MessageRow::LaneCounter(self.lanes_created),
             MessageKey::RaisedLimits => MessageRow::RaisedLimits,
             MessageKey::FreeCancels => MessageRow::FreeCancels,
+            MessageKey::KeepsJobs => MessageRow::KeepsJobs,
             MessageKey::Queue(id) => MessageRow::Queue(Box::new(self.queues[&id].clone())),
             MessageKey::Lane(id) => MessageRow::Lane(Box::new(self.lanes[&id].clone())),
             MessageKey::Page(page) => MessageRow::Page(self.pages[&page].to_row(page.offset)),
@@ -149,6 +151,7 @@ impl MessageTables {
             (MessageKey::JobLists(id), MessageRow::JobLists(row)) => _ = self.lists.insert(id, row),
             (MessageKey::RaisedLimits, MessageRow::RaisedLimits) => self.has_raised_limits = true,
             (MessageKey::FreeCancels, MessageRow::FreeCancels) => self.has_free_cancels = true,
+            (MessageKey::KeepsJobs, MessageRow::KeepsJobs) => self.keeps_jobs = true,
             (_, _) => return false,
         }
         true
@@ -195,6 +198,7 @@ impl MessageTables {
             MessageKey::LaneCounter => self.lanes_created = 0,
             MessageKey::RaisedLimits => self.has_raised_limits = false,
             MessageKey::FreeCancels => self.has_free_cancels = false,
+            MessageKey::KeepsJobs => self.keeps_jobs = false,
             MessageKey::Queue(id) => self.queues.remove(&id),
             MessageKey::Lane(id) => drop(self.lanes.remove(&id)),
             MessageKey::Page(page) => drop(self.pages.remove(&page)),
@@ -231,13 +235,13 @@ impl MessageTables {
                 )
             };
         }
-        let counter = Some(RowKey::Messages(MessageKey::LaneCounter));
-        let raised = Some(RowKey::Messages(MessageKey::RaisedLimits));
-        let free = Some(RowKey::Messages(MessageKey::FreeCancels));
+        let single = |key, exists: bool| {
+            let key = Some(RowKey::Messages(key));
+            key.filter(|_| exists && after < key)
+        };
         let queue_key = |id| RowKey::Messages(MessageKey::Queue(id));
         let queues = self.queues.ids_after(move |id| Some(queue_key(id)) <= after);
-        counter
-            .filter(|_| self.lanes_created > 0 && after < counter)
+        single(MessageKey::LaneCounter, self.lanes_created > 0)
             .into_iter()
             .chain(queues.map(queue_key))
             .chain(keys!(&self.lanes, MessageKey::Lane))
@@ -253,10 +257,11 @@ impl MessageTables {
             .chain(keys!(&self.workflows, MessageKey::Workflow))
             .chain(keys!(&self.packs, MessageKey::JobPack))
             .chain(keys!(&self.dormant, MessageKey::DormantPack))
-            .chain(raised.filter(|_| self.has_raised_limits && after < raised))
-            .chain(free.filter(|_| self.has_free_cancels && after < free))
+            .chain(single(MessageKey::RaisedLimits, self.has_raised_limits))
+            .chain(single(MessageKey::FreeCancels, self.has_free_cancels))
             .chain(keys!(&self.record_packs, MessageKey::RecordPack))
             .chain(keys!(&self.lists, MessageKey::JobLists))
+            .chain(single(MessageKey::KeepsJobs, self.keeps_jobs))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {

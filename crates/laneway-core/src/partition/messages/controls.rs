@@ -59,6 +59,7 @@ impl Engine<'_> {
                     .map(MessageReply::Imported);
             }
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
+            ControlOp::ReplayEdited(edit) => return self.replay_edited(queue, &edit),
             ControlOp::Sleep(sleeps) => return Ok(self.sleep_jobs(queue, &sleeps)),
             ControlOp::Wake(id, signal) => return Ok(self.signal_job(queue, id, signal)),
             ControlOp::Append(appends) => return Ok(self.append_entries(queue, &appends)),

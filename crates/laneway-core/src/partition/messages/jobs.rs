@@ -8,6 +8,7 @@ pub(super) mod attempts;
 mod counts;
 mod delete;
 mod dormant;
+mod edit;
 pub(super) mod index;
 mod lifecycle;
 mod list;

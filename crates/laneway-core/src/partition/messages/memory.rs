@@ -92,6 +92,7 @@ impl WeighedKey for MessageKey {
             Self::LaneCounter
             | Self::RaisedLimits
             | Self::FreeCancels
+            | Self::KeepsJobs
             | Self::Queue(_)
             | Self::ControlState(_)
             | Self::Source(_) => RowKind::Definitions,
@@ -113,7 +114,10 @@ impl MessageTables {
     /// Every row is listed, so that a new one has to name its owner.
     pub(in crate::partition) fn weight(&self, key: MessageKey) -> Weight {
         match key {
-            MessageKey::LaneCounter | MessageKey::RaisedLimits | MessageKey::FreeCancels => Weight::default(),
+            MessageKey::LaneCounter
+            | MessageKey::RaisedLimits
+            | MessageKey::FreeCancels
+            | MessageKey::KeepsJobs => Weight::default(),
             MessageKey::Queue(id) => Weight::unowned(self.queue_bytes(id)),
             MessageKey::Lane(id) => {
                 let lane = self.lanes.get(&id);
@@ -343,6 +347,7 @@ impl MessageCommand {
             | Self::Trim
             | Self::RaiseRecordLimits
             | Self::FreeCancels
+            | Self::KeepJobs
             | Self::DeleteRecords(_)
             | Self::PackJobs(_)
             | Self::StorePacks(_)
@@ -402,6 +407,7 @@ impl MessageCommand {
                 | ControlOp::Retention(_)
                 | ControlOp::Import(..)
                 | ControlOp::Transfer(..)
+                | ControlOp::ReplayEdited(_)
                 | ControlOp::ForgetSource(_),
             ) => Growth::None,
         }

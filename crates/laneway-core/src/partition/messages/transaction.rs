@@ -126,6 +126,7 @@ impl PartitionMachine {
                     .iter()
                     .any(|transfer| is_held(transfer.receipt.position))
             }
+            Operation::Control(ControlOp::ReplayEdited(edit)) => is_held(edit.position()),
             Operation::Intervene(actions) => actions.iter().any(|(position, _)| is_held(*position)),
             Operation::Send(_)
             | Operation::Receive(_)

@@ -2,6 +2,7 @@
 
 mod actions;
 mod arguments;
+mod dead;
 mod held;
 mod history;
 mod log;

@@ -14,9 +14,9 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::errors::{failed, undeletable};
+use super::errors::{failed, has_dead_letter, undeletable};
 use super::packs::delete::{DeleteInPacks, format_cursor, parse_cursor};
-use super::records::Response;
+use super::records::{ReadJob, Response};
 use crate::api::RequestError;
 use crate::messages::leader::Leader;
 use crate::messages::{Error, Messages};
@@ -70,7 +70,8 @@ impl Messages {
         })
     }
 
-    /// Deletes the record of a job that was just read. If it is replayed meanwhile, it stays.
+    /// Deletes the record of a job that was just read. It stays if it has a dead letter, or is replayed
+    /// meanwhile.
     pub fn delete_job<'a>(&'a self, job: &'a JobView) -> Response<'a, ()> {
         Box::pin(async move {
             self.router
@@ -78,6 +79,12 @@ impl Messages {
                 .await?;
             undeletable(&job.record).map_or(Ok(()), Err)?;
             self.delete_ids(RecordKind::Job, 0, &[job.id.0]).await?;
+            if job.record.position.is_some() {
+                let read = ReadJob(job.record.project.to_string(), job.id);
+                if let Some(kept) = self.router.at_slot(job.id.slot(), read).await? {
+                    return Err(undeletable(&kept.job.record).unwrap_or_else(has_dead_letter));
+                }
+            }
             if self.router.has_level(FeatureLevel::RELEASE_0_9).await? {
                 self.router
                     .at_slot(job.id.slot(), DeleteInPacks::Job(job.id))

@@ -56,6 +56,11 @@ pub(super) fn undeletable(record: &JobRecord) -> Option<RequestError> {
     Some(error(ErrorClass::Conflict, code, message))
 }
 
+pub(super) fn has_dead_letter() -> RequestError {
+    let message = "the job has a dead letter, whose replay needs its record; cancel the job first";
+    error(ErrorClass::Conflict, "conflict", message)
+}
+
 /// For the failed read after a change, whose own error would say that nothing was done.
 pub(crate) fn done_but_unread(cause: RequestError) -> RequestError {
     if cause.class == ErrorClass::NotFound {

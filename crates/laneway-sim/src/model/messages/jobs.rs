@@ -131,6 +131,7 @@ impl MessageModel {
                     .map(MessageReply::Imported);
             }
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
+            ControlOp::ReplayEdited(edit) => return self.replay_edited(queue, &edit),
             ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, &settle, which)),
             ControlOp::SettleWith(settlement) => return Ok(self.settle_with(queue, &settlement)),
             ControlOp::RestoreJobs(jobs) => jobs.into_iter().for_each(|job| self.restore_job(queue, job)),
@@ -416,7 +417,14 @@ impl MessageModel {
         if self.dead_letters_expired(queue) {
             self.expire_idle(queue, true, is_old);
         } else {
-            let dropped = self.remove(queue.queue_id(), JobEnd::Expired, is_old);
+            let protects = self.keeps_jobs && !queue.has(Flag::KeepsDeadJobs);
+            let positions = self.of(queue).map(|message| message.position);
+            let jobs: Vec<_> = positions
+                .filter(|at| protects && self.open_job(*at).is_some())
+                .collect();
+            let is_job = |message: &Message| jobs.contains(&message.position);
+            self.expire_idle(queue, true, |it| is_old(it) && is_job(it) && !queue.parks());
+            let dropped = self.remove(queue.queue_id(), JobEnd::Expired, |it| is_old(it) && !is_job(it));
             self.job_queues.entry(queue.queue_id()).or_default().expired += dropped;
         }
     }

@@ -5,7 +5,8 @@ use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::internal::controls::REASON_EXPIRED;
 use laneway_core::internal::jobs::{
-    DeleteRecords, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, NewLog, RecordKind, RestoredJob,
+    DeleteRecords, EditedReplay, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, KEEP_SECONDS_DEFAULT,
+    ListKind, NewLog, RecordKind, RestoredJob,
 };
 use laneway_core::internal::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
@@ -298,8 +299,10 @@ impl MessageModel {
             let (job, workflow) = (JobId(id), WorkflowId(id));
             match command.kind {
                 RecordKind::Job => {
+                    let has_message = |it: &Record| it.row.position.is_some() && it.unswept.is_none();
                     let row = self
                         .view(job)
+                        .filter(|_| !(self.keeps_jobs && has_message(&self.records[&job])))
                         .map(|(_, row)| row)
                         .filter(|row| row.member.is_none() && !self.records[&job].is_on_disk);
                     if row
@@ -315,6 +318,7 @@ impl MessageModel {
                         .and_then(|it| it.ended)
                         .is_some_and(is_old)
                     {
+                        self.release_members(workflow, KEEP_SECONDS_DEFAULT);
                         self.workflows.remove(&workflow);
                         self.records
                             .retain(|_, it| it.row.member.is_none_or(|member| member.workflow != workflow));
@@ -324,11 +328,44 @@ impl MessageModel {
         }
     }
 
+    /// The jobs that still have a message outlive their workflow.
+    pub(super) fn release_members(&mut self, id: WorkflowId, keep_seconds: u32) {
+        for Record { row, .. } in self.records.values_mut().filter(|_| self.keeps_jobs) {
+            if row.position.is_some() && row.member.take_if(|it| it.workflow == id).is_some() {
+                row.keep_seconds = keep_seconds;
+            }
+        }
+    }
+
+    /// A job that the replay continues starts afresh, with the new arguments.
+    pub(super) fn replay_edited(
+        &mut self,
+        queue: &Queue,
+        edit: &EditedReplay,
+    ) -> Result<MessageReply, Rejection> {
+        let dead_job = self
+            .job_at(edit.position())
+            .filter(|id| self.records[id].row.end.is_some());
+        let reply = self.transfer(queue, std::slice::from_ref(&edit.transfer), edit.key.as_slice())?;
+        if let Some(record) = dead_job
+            .map(|id| self.record_mut(id))
+            .filter(|it| it.row.end.is_none())
+        {
+            record.progress = None;
+            record.lists[ListKind::Memos as usize].clear();
+            if let Some(spec) = &mut record.spec {
+                (spec.is_truncated, record.log) = (edit.is_truncated, Some(edit.arguments));
+            }
+        }
+        Ok(reply)
+    }
+
     /// The record, unless it has expired.
     pub(super) fn job(&self, id: JobId) -> Option<&Record> {
         self.records
             .get(&id)
             .filter(|Record { row, expires, .. }| match (row.member, row.end) {
+                _ if self.keeps_jobs && row.position.is_some() => true,
                 _ if expires.is_some() => Some(self.now.wall) < *expires,
                 (Some(member), _) => self.workflow(member.workflow).is_some(),
                 (None, Some((ended, _))) => self.now.wall < ended.plus_seconds(row.keep_seconds.into()),

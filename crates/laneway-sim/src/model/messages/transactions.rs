@@ -113,6 +113,7 @@ impl MessageModel {
             Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
                 transfers.iter().map(|it| it.receipt.position).collect()
             }
+            Operation::Control(ControlOp::ReplayEdited(edit)) => vec![edit.position()],
             Operation::Intervene(actions) => actions.iter().map(|it| it.0).collect(),
             _ => return false,
         };

@@ -275,6 +275,7 @@ impl MessageModel {
         }
         for id in ids {
             if self.workflow(id).is_none() {
+                self.release_members(id, self.workflows[&id].plan.keep_seconds);
                 self.workflows.remove(&id);
             }
         }

@@ -14,10 +14,27 @@ const MESSAGES_MAX: usize = 4_096;
 struct OldMessages {
     /// The prefixes that all messages have left.
     empty: Vec<ExpiredPrefix>,
-    positions: Vec<Position>,
+    /// The messages that become dead letters. One that is in flight may finish, so it is left out.
+    to_move: Vec<Position>,
+    to_delete: Vec<Position>,
 }
 
 impl MessageTables {
+    /// Whether the queue has jobs that retention must not delete. A queue that the broker has made for dead
+    /// jobs gets no such queue of its own, or a chain of them would pass the quota.
+    fn protects_jobs(&self, queue: QueueId) -> bool {
+        self.keeps_jobs && self.has_open_jobs(queue) && !self.queues[&queue].queue.has(Flag::KeepsDeadJobs)
+    }
+
+    pub(super) fn is_protected_job(&self, queue: QueueId, position: Position) -> bool {
+        self.protects_jobs(queue) && self.job_id_at(queue, position).is_some()
+    }
+
+    /// Whether retention may delete whole prefixes, without looking at their messages.
+    fn deletes_all_expired(&self, queue: QueueId) -> bool {
+        !self.dead_letters_expired(queue) && !self.protects_jobs(queue)
+    }
+
     /// Whether messages that pass the retention move to the dead-letter queue.
     pub(in crate::partition::messages) fn dead_letters_expired(&self, queue: QueueId) -> bool {
         let row = &self.queues[&queue].queue;
@@ -34,15 +51,16 @@ impl MessageTables {
     /// Whether retention can do nothing more until a message in flight is settled or comes back.
     #[doc(hidden)]
     pub fn is_expiry_blocked(&self, queue: QueueId, prefixes: &[ExpiredPrefix], cutoff: WallTime) -> bool {
-        if self.queue(queue).is_none()
-            || !self.dead_letters_expired(queue)
+        if self
+            .queue(queue)
+            .is_none_or(|row| self.needs_dead_letter_queue(row))
+            || self.deletes_all_expired(queue)
             || self.has_dead_letters_due(queue)
         {
             return false;
         }
         let old = self.old_messages(queue, prefixes, cutoff);
-        let is_idle = |at: &Position| self.idle_message(queue, *at).is_ok();
-        old.empty.is_empty() && !old.positions.iter().any(is_idle)
+        old.empty.is_empty() && old.to_move.is_empty() && old.to_delete.is_empty()
     }
 
     fn old_messages(&self, queue: QueueId, prefixes: &[ExpiredPrefix], cutoff: WallTime) -> OldMessages {
@@ -74,7 +92,19 @@ impl MessageTables {
             .collect();
         positions.sort_unstable();
         positions.dedup();
-        OldMessages { empty, positions }
+        let moves_all = self.dead_letters_expired(queue);
+        let (mut to_move, mut to_delete): (Vec<_>, Vec<_>) = positions
+            .into_iter()
+            .partition(|at| moves_all || self.is_protected_job(queue, *at));
+        // A queue that parks has no dead letters, so its jobs wait.
+        let parks = self.queues[&queue].queue.parks();
+        to_move.retain(|at| !parks && self.idle_message(queue, *at).is_ok());
+        to_delete.retain(|at| self.message_at(queue, *at).is_some());
+        OldMessages {
+            empty,
+            to_move,
+            to_delete,
+        }
     }
 }
 
@@ -114,25 +144,27 @@ impl Engine<'_> {
     }
 
     pub(super) fn expire_counted(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
-        if self.tables.dead_letters_expired(queue) {
-            return self.dead_letter_old(queue, prefixes);
+        if !self.tables.deletes_all_expired(queue) {
+            return self.expire_one_by_one(queue, prefixes);
         }
         let before = self.tables.counts(queue).total();
         self.expire(queue, prefixes);
         self.count_expired(queue, before - self.tables.counts(queue).total());
     }
 
-    /// Marks messages that are past retention for their move. A prefix counts as expired once they have all
-    /// left it.
-    fn dead_letter_old(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
+    /// Deletes each message that is past retention, or marks it for its move. A prefix counts as expired once
+    /// they have all left it.
+    fn expire_one_by_one(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
         let tables = &*self.tables;
         let cutoff: WallTime = tables.queues[&queue]
             .queue
             .settings
             .retention_cutoff(self.now.wall);
-        let OldMessages { empty, positions } = tables.old_messages(queue, prefixes, cutoff);
-        self.expire_prefixes(queue, &empty, cutoff);
-        self.expire_messages(queue, positions, true);
+        let old = tables.old_messages(queue, prefixes, cutoff);
+        self.expire_prefixes(queue, &old.empty, cutoff);
+        self.expire_messages(queue, old.to_move, true);
+        self.edit_messages(&old.to_delete, |_, record| record.state = DeliveryState::Done);
+        self.count_expired(queue, old.to_delete.len() as u64);
     }
 
     /// Drops the messages that are not in flight, or marks them for the dead-letter queue.

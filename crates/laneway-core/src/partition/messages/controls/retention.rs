@@ -1,5 +1,5 @@
 //! What retention will delete, for the warnings about it. A message whose own time to live ends first is left
-//! out, because its sender asked for that.
+//! out, because its sender asked for that. So is a job, which becomes a dead letter.
 
 use crate::ids::{LaneId, QueueId};
 use crate::messages::{DeliveryState, Position};
@@ -51,5 +51,6 @@ impl MessageTables {
     fn outlives(&self, position: Position, seconds: u64) -> bool {
         let ttl_ms = self.controls_at(position).and_then(|controls| controls.ttl_ms);
         ttl_ms.is_none_or(|ttl_ms| ttl_ms > seconds * 1000)
+            && !self.is_protected_job(self.lanes[&position.lane].queue, position)
     }
 }

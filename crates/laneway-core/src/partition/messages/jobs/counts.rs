@@ -20,6 +20,12 @@ struct Counter {
 }
 
 impl JobCounters {
+    fn has_open(&self, queue: QueueId) -> bool {
+        self.0
+            .get(&queue)
+            .is_some_and(|it| it.jobs[JobState::Ready as usize] > 0)
+    }
+
     pub(super) fn adjust(
         &mut self,
         (queue, project, queue_name): (QueueId, &str, &str),
@@ -45,6 +51,10 @@ impl JobCounters {
 }
 
 impl MessageTables {
+    pub(crate) fn has_open_jobs(&self, queue: QueueId) -> bool {
+        self.index.jobs.counters.has_open(queue)
+    }
+
     /// The counts of each of a project's queues, or of those with this name. An expired record counts until
     /// it is removed. The jobs in record packs are left out.
     #[doc(hidden)]

@@ -75,7 +75,8 @@ impl MessageTables {
         }
     }
 
-    /// A job of a purged or deleted queue has ended, even if no trim has recorded that yet.
+    /// A job of a purged or deleted queue has ended, even if no trim has recorded that yet. A job that has
+    /// a dead letter stays.
     fn is_deletable(&self, record: &JobRecord, age_seconds: u32, now: WallTime) -> bool {
         let is_retired = || {
             record
@@ -86,9 +87,11 @@ impl MessageTables {
             .end
             .map(|(at, _)| at)
             .or_else(|| is_retired().then_some(now));
-        record.member.is_none()
-            && is_old_enough(ended, age_seconds, now)
-            && record.expires().is_none_or(|expires| now < expires)
+        let may_go = match self.is_kept_for_message(record) {
+            true => is_retired(),
+            false => record.expires().is_none_or(|expires| now < expires),
+        };
+        may_go && record.member.is_none() && is_old_enough(ended, age_seconds, now)
     }
 }
 

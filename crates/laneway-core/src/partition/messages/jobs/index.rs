@@ -22,8 +22,10 @@ use crate::time::WallTime;
 pub(crate) struct JobIndex {
     /// Without the dormant jobs, like `expiring` and `groups`.
     pub(crate) by_position: BTreeMap<Position, JobId>,
-    /// Ended jobs outside workflows.
+    /// Ended jobs outside workflows, without those that have a dead letter.
     pub(crate) expiring: BTreeSet<(WallTime, JobId)>,
+    /// Those that have one, by the end of their `keep`.
+    pub(super) dead_letters: BTreeSet<(WallTime, JobId)>,
     pub(super) groups: BTreeMap<Group, BTreeSet<JobKey>>,
     /// The numbers of each group's packs, by their first job.
     pub(super) packs: BTreeMap<Group, BTreeSet<(JobKey, u32)>>,
@@ -95,7 +97,11 @@ impl Index {
         let key = (record.end.map_or(record.sent, |(ended, _)| ended), id);
         set_in_group(&mut self.jobs.groups, Group::of(id, record), key, exists);
         if let Some(expires) = record.expires() {
-            set_member(&mut self.jobs.expiring, (expires, id), exists);
+            let set = match record.position {
+                Some(_) => &mut self.jobs.dead_letters,
+                None => &mut self.jobs.expiring,
+            };
+            set_member(set, (expires, id), exists);
         }
         self.jobs.dormant.count_packable(record.packable_span(), exists);
         self.jobs.count_record(record, exists);

@@ -150,6 +150,11 @@ impl Engine<'_> {
         if self.tables.stored_job(id).is_some_and(|job| job.end.is_none()) {
             return MessageReply::Changed(vec![Err(Unchanged::InFlight)]);
         }
+        self.clear_memos(id);
+        MessageReply::Changed(vec![Ok(self.now.wall)])
+    }
+
+    pub(super) fn clear_memos(&mut self, id: JobId) {
         if let Some(mut lists) = self.take_lists(id) {
             if lists.memos.length > 0 {
                 let (lane, head) = (lists.lane(ListKind::Memos), lists.memos.tail());
@@ -161,7 +166,6 @@ impl Engine<'_> {
             }
             self.put_lists(id, lists);
         }
-        MessageReply::Changed(vec![Ok(self.now.wall)])
     }
 
     /// Follows a record out of memory. If it has not expired, it may have moved to a pack, so the lists stay

@@ -108,6 +108,11 @@ impl MessageTables {
         if self.has_raised_limits { 32 } else { 1 }
     }
 
+    /// Whether the partition has applied `KeepJobs`.
+    pub fn keeps_jobs(&self) -> bool {
+        self.keeps_jobs
+    }
+
     pub fn record_count(&self) -> usize {
         self.records.len() + self.workflows.len()
     }
@@ -156,10 +161,16 @@ impl MessageTables {
     pub(crate) fn live_record(&self, id: JobId, now: WallTime) -> Option<Cow<'_, JobRecord>> {
         let record = self.stored_job(id)?;
         let is_live = match record.member {
+            _ if self.is_kept_for_message(&record) => true,
             Some(member) => self.workflow(member.workflow, now).is_some(),
             None => record.expires().is_none_or(|expires| now < expires),
         };
         is_live.then_some(record)
+    }
+
+    /// Whether the record outlasts its `keep` and its workflow. A replay without it would repeat the memos.
+    pub(crate) fn is_kept_for_message(&self, record: &JobRecord) -> bool {
+        self.keeps_jobs && record.position.is_some()
     }
 
     /// How the job of a message in a lane that awaits its sweep has ended.

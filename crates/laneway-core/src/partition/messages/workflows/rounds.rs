@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::index::{OPEN, Pending};
-use crate::messages::jobs::{JobEnd, JobId, PACK_JOBS_MAX};
+use crate::messages::jobs::{JobEnd, JobId, KEEP_SECONDS_DEFAULT, PACK_JOBS_MAX};
 use crate::messages::workflows::{Phase, StepState, WorkflowId};
 use crate::messages::{DeliveryState, Position};
 use crate::partition::messages::Engine;
@@ -104,9 +104,23 @@ impl Engine<'_> {
         if self.tables.workflows[&id].ended.is_none() {
             self.cancel_workflow(id);
         } else if let Some(job) = first_job {
-            self.remove_record(job);
+            self.remove_member(id, job);
         } else {
             self.remove_workflow(id);
         }
+    }
+
+    /// A job that still has a message, such as a dead letter, goes on outside the workflow.
+    fn remove_member(&mut self, id: WorkflowId, job: JobId) {
+        if !self.tables.is_kept_for_message(&self.tables.records[&job]) {
+            return self.remove_record(job);
+        }
+        let keep_seconds = match self.tables.workflows[&id].plan.keep_seconds {
+            0 => KEEP_SECONDS_DEFAULT,
+            seconds => seconds,
+        };
+        self.edit_record(job, |record| {
+            (record.member, record.keep_seconds) = (None, keep_seconds)
+        });
     }
 }

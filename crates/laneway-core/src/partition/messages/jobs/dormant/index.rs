@@ -21,6 +21,8 @@ pub(crate) struct DormantIndex {
     /// The packs that have messages.
     pub(super) spans: BTreeMap<Position, u32>,
     pub(super) expiring: BTreeSet<(WallTime, u32)>,
+    /// Like `expiring`, but leaves out the jobs that have a dead letter.
+    pub(super) expiring_without_message: BTreeSet<(WallTime, u32)>,
     pub(super) jobs: usize,
     /// How many jobs of each span may become dormant.
     pub(super) packable: BTreeMap<Position, u64>,
@@ -44,6 +46,9 @@ impl DormantIndex {
         }
         if let Some(expires) = pack.expires {
             set_member(&mut self.expiring, (expires, number), exists);
+        }
+        if let Some((expires, _)) = pack.next_to_expire(false) {
+            set_member(&mut self.expiring_without_message, (expires, number), exists);
         }
         if exists {
             self.jobs += pack.ids.len();

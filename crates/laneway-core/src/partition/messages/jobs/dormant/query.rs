@@ -73,13 +73,19 @@ impl MessageTables {
 
     /// A job outside workflows whose record a round should remove.
     pub(crate) fn expired_job(&self, now: WallTime) -> Option<JobId> {
-        let index = &self.index.jobs;
-        if let Some(&(_, id)) = index.expiring.first().filter(|first| first.0 <= now) {
+        let (index, with_dead_letters) = (&self.index.jobs, !self.keeps_jobs);
+        let dead_letter = index.dead_letters.first().filter(|_| with_dead_letters);
+        let awake = index.expiring.first().into_iter().chain(dead_letter).min();
+        if let Some(&(_, id)) = awake.filter(|first| first.0 <= now) {
             return Some(id);
         }
-        let (_, number) = index.dormant.expiring.first().filter(|first| first.0 <= now)?;
+        let packs = match with_dead_letters {
+            true => &index.dormant.expiring,
+            false => &index.dormant.expiring_without_message,
+        };
+        let (_, number) = packs.first().filter(|first| first.0 <= now)?;
         let pack = &self.dormant[number];
-        let at = pack.indexes().find(|at| pack.expiry(*at) == pack.expires)?;
+        let (_, at) = pack.next_to_expire(with_dead_letters)?;
         Some(pack.ids[at])
     }
 

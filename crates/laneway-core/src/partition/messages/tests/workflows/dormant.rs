@@ -466,3 +466,37 @@ fn cancels_leave_the_same_rows_until_they_are_free() {
     assert_eq!(loaded.limited_records(SOURCE), 0);
     assert!(!loaded.needs_free_cancels());
 }
+
+#[test]
+fn record_lasts_as_long_as_its_dead_letter() {
+    for packs in [false, true] {
+        let mut driver = Driver::new(QueueType::Standard);
+        driver.apply(MessageCommand::KeepJobs);
+        driver.send_jobs(0..20, None);
+        for _ in 0..5 {
+            let leased = driver.receive(SOURCE, 20);
+            driver.settle(&leased, NACK).unwrap();
+        }
+        driver.dead_letter();
+        driver.make_dormant_if(packs);
+        let positions = Vec::from_iter(driver.all_views().iter().map(|job| job.record.position.unwrap()));
+        let discard = |driver: &mut Driver, at| driver.run(DLQ, Operation::Control(ControlOp::Cancel(at)));
+
+        discard(&mut driver, positions[0]);
+        assert_eq!(driver.finished(RecordKind::Job, 0).len(), 1);
+        driver.pass(KEEP.into());
+        driver.apply(MessageCommand::Trim);
+        assert_eq!(driver.all_views().len(), 19);
+        assert!(!driver.tables().needs_workflow_round(driver.wall()));
+
+        discard(&mut driver, positions[1]);
+        assert_eq!(
+            driver.tables().record_count() + driver.tables().dormant_jobs(),
+            18
+        );
+        driver.run(DLQ, Operation::Purge);
+        driver.apply(MessageCommand::Trim);
+        driver.check_values();
+        assert!(!driver.tables().has_records());
+    }
+}
