@@ -62,8 +62,10 @@ pub fn time(text: &str, purpose: Purpose) -> Result<WallTime, String> {
 pub fn time_or_age(text: &str, purpose: Purpose) -> Result<TimeOrAge, String> {
     let text = text.trim();
     if let Some(digits) = whole_number(text) {
-        let seconds = digits.parse().ok().filter(|_| digits.len() < UNIX_TIME_DIGITS);
-        return match (number_as_time(digits), seconds, purpose) {
+        let time = number_as_time(digits);
+        let is_age = time.is_none() && digits.len() < UNIX_TIME_DIGITS;
+        let seconds = digits.parse().ok().filter(|_| is_age);
+        return match (time, seconds, purpose) {
             (Some(time), _, Purpose::Listing) => Ok(TimeOrAge::Time(in_utc(time))),
             (None, Some(seconds), Purpose::Listing) => Ok(TimeOrAge::Age(Duration::from_secs(seconds))),
             (time, seconds, _) => Err(format!(
