@@ -17,6 +17,8 @@ mod v0_6;
 mod v0_7;
 #[cfg(target_os = "linux")]
 mod v0_8;
+#[cfg(target_os = "linux")]
+mod v0_9;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A node on the data that `fixtures/common.sh` archived, for the releases from 0.2 on.
+//! Nodes on the data that `fixtures/common.sh` archived, for the releases from 0.2 on.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::unpack;
 use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
 use crate::deployed::run;
-use crate::http::{Http, items};
+use crate::http::{Http, ctl, items};
 
 /// The stored subscriptions name this port on the release's own host, so a release's cases run one after
 /// another.
@@ -25,7 +25,8 @@ pub(super) struct Fixture<'a> {
     pub(super) host: String,
     pub(super) dir: &'a Path,
     receiver: &'a TcpListener,
-    _broker: Broker,
+    /// `admin` talks to the first.
+    brokers: Vec<Broker>,
 }
 
 /// Runs `check` on the data of release 0.`minor` before and after finalizing, and on its restored backup and
@@ -40,18 +41,9 @@ pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixtu
     for is_finalized in [false, true].into_iter().skip(skipped) {
         let dir = unpack(&release);
         let mut fixture = Fixture::start(dir.path(), &host, &receiver).await;
-        // A release's feature level is its minor version.
-        let level = format!(r#""level":{minor}"#);
-        fixture
-            .admin
-            .until(200, &level, "GET /api/v1/cluster/features")
-            .await;
+        fixture.await_level_of(minor).await;
         if is_finalized {
-            let latest = format!(r#""level":{}"#, FeatureLevel::LATEST);
-            fixture
-                .admin
-                .until(200, &latest, "POST /admin/v1/cluster/finalize")
-                .await;
+            fixture.finalize().await;
             drop(fixture);
             fixture = Fixture::start(dir.path(), &host, &receiver).await;
         }
@@ -90,11 +82,37 @@ pub(super) async fn check_full_node(minor: u16, check: impl AsyncFn(&Fixture<'_>
     let host = format!("127.0.2.{}", 200 + minor);
     let receiver = claim(&host);
     let fixture = Fixture::start(dir.path(), &host, &receiver).await;
-    fixture
-        .admin
-        .until(200, "", "POST /admin/v1/cluster/finalize")
-        .await;
+    fixture.finalize().await;
     check(&fixture).await;
+}
+
+/// Runs `check` on nodes 1 and 2 of a cluster whose node 3 died under release 0.`minor`. Finalizing needs
+/// every member, so the second run removes that node first.
+pub(super) async fn check_survivors(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
+    let host = format!("127.0.2.{}", 150 + minor);
+    let receiver = claim(&host);
+    receiver.set_nonblocking(true).unwrap();
+    for is_finalized in [false, true] {
+        let dir = unpack(&format!("v0.{minor}-survivors"));
+        let mut fixture = Fixture::start_survivors(dir.path(), &host, &receiver).await;
+        fixture.await_level_of(minor).await;
+        if is_finalized {
+            let finalize = "POST /admin/v1/cluster/finalize";
+            fixture.admin.until(503, "node 3 did not confirm", finalize).await;
+            ctl(&fixture.admin, "cluster remove-node 3 --yes", 0, "");
+            fixture.finalize().await;
+            drop(fixture);
+            fixture = Fixture::start_survivors(dir.path(), &host, &receiver).await;
+        }
+        check(&fixture).await;
+
+        // Node 2 takes writes too.
+        let second = Http::ready(&fixture.brokers[1].url, &fixture.admin.token).await;
+        second.expect(201, r#"POST /v1/queues {"name":"new"}"#).await;
+        let send = r#"POST /v1/queues/new/messages {"messages":[{"body":"upgraded"}]}"#;
+        second.expect(201, send).await;
+        assert_eq!(fixture.drain_bodies("new", 1).await, ["upgraded"]);
+    }
 }
 
 /// An upgraded cluster adds to the archive of release 0.`minor`, whose `queue` has one message with `body`.
@@ -175,14 +193,48 @@ fn command(host: &str) -> Command {
 impl<'a> Fixture<'a> {
     async fn start(dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
         let broker = Broker::serve_as(command(host), &dir.join("node.toml"), &dir.join("data"), &[]);
-        let admin = Http::ready(&broker.url, saved(dir, "admin.token").trim()).await;
+        Self::connect(vec![broker], dir, host, receiver).await
+    }
+
+    /// Both nodes ignore the downtime, so neither confirms today's date to the other.
+    async fn start_survivors(dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
+        let peers = [1, 2, 3].map(|node| format!("{node}={host}:{}", PEER_PORT + node - 1));
+        let start = |node: u16| {
+            let data = dir.join(format!("data/{node}"));
+            let mut command = command(host);
+            command
+                .env("LANEWAY_NODES", peers.join(","))
+                .env("LANEWAY_NODE", node.to_string())
+                .env("LANEWAY_DATA_DIR", &data);
+            if node != 1 {
+                command.env("LANEWAY_TYO_LISTEN", "127.0.0.1:0");
+            }
+            Broker::serve_as(command, &dir.join("node.toml"), &data, &[])
+        };
+        Self::connect(vec![start(1), start(2)], dir, host, receiver).await
+    }
+
+    async fn connect(brokers: Vec<Broker>, dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
         Self {
-            admin,
+            admin: Http::ready(&brokers[0].url, saved(dir, "admin.token").trim()).await,
             host: host.to_owned(),
             dir,
             receiver,
-            _broker: broker,
+            brokers,
         }
+    }
+
+    /// A release's feature level is its minor version.
+    async fn await_level_of(&self, minor: u16) {
+        let has_level = |features: &Value| features["level"] == minor;
+        self.admin.get_until("/api/v1/cluster/features", has_level).await;
+    }
+
+    async fn finalize(&self) {
+        let latest = format!(r#""level":{}"#, FeatureLevel::LATEST);
+        self.admin
+            .until(200, &latest, "POST /admin/v1/cluster/finalize")
+            .await;
     }
 
     pub(super) fn saved(&self, file: &str) -> String {
