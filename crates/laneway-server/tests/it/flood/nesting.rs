@@ -23,11 +23,15 @@ fn nested(depth: usize) -> String {
     "[".repeat(depth) + &"]".repeat(depth)
 }
 
-/// About 127 kB that hide 12,000 levels in strings, each of which serde_json would parse with a new
-/// recursion limit (RUSTSEC-2026-0650).
+/// About 127 kB that hide 12,000 levels.
 fn hidden_nesting() -> String {
+    hidden_layers(100)
+}
+
+/// Each layer is a string that serde_json would parse with a new recursion limit (RUSTSEC-2026-0650).
+fn hidden_layers(layers: usize) -> String {
     let (open, close) = ("[".repeat(120), "]".repeat(120));
-    let text = (0..100).fold("1".to_owned(), |inner, _| {
+    let text = (0..layers).fold("1".to_owned(), |inner, _| {
         let inner = inner.replace('\\', "\\u005c").replace('"', "\\u0022");
         format!(r#"{open}{{"$serde_json::private::RawValue":"{inner}"}}{close}"#)
     });
@@ -152,7 +156,7 @@ async fn topic_gives_a_lane_a_body_beyond_the_bounds_as_a_string() {
     let (_dir, _node, http) = start().await;
     http.until(200, "", r#"POST /api/v1/configure {"queue":"l"}"#)
         .await;
-    subscribe(&http, &[json!({"laneQueue": "l"})]).await;
+    subscribe(&http, &[json!({"laneQueue": "l", "raw": true})]).await;
     let messages = json!({"messages": [{"body": hidden_nesting()}]});
     http.until(201, "", &format!("POST /v1/topics/t/messages {messages}"))
         .await;
@@ -168,6 +172,7 @@ async fn tyo_refuses_deep_events() {
     // A payload may be a string that holds the object.
     for (event, payload, cause) in [
         ("PRODUCE", hidden_nesting(), RESERVED),
+        ("AUTH_MANAGEMENT_COMMAND", command(&hidden_layers(60)), RESERVED),
         ("AUTH_MANAGEMENT_COMMAND", command(&nested(5_000)), "127 levels"),
         (
             "PRODUCE",
@@ -177,7 +182,7 @@ async fn tyo_refuses_deep_events() {
         (
             "PRODUCER",
             r#"{"name":"$serde_json::private::RawValue"}"#.to_owned(),
-            "reserved name",
+            "Incorrect producer's name",
         ),
     ] {
         let response = socket.call(event, &payload.into()).to_string();
