@@ -68,8 +68,9 @@ impl Fixture<'_> {
             letters["messages"][0]["attributes"]["laneway.deadLetterReason"],
             "boom"
         );
-        self.admin
-            .expect(201, "POST /v1/queues/checkpoint-dead/redrives {}")
+        // The default, which keeps expired messages, needs feature level 3.
+        let redrive = json!({"onExpired": "drop"});
+        self.post(201, "/v1/queues/checkpoint-dead/redrives", redrive)
             .await;
         for prefix in PREFIXES {
             let done = self
