@@ -73,7 +73,7 @@ export async function stuckLanes(cluster, tab) {
     await tab.confirm('Dead-letter', 'Dead-letter this message?');
     await tab.open('letters?kind=lane&queue=invoices');
     await tab.sees((await cluster.api('/v1/dead-letters/messages?kind=lane&queue=invoices')).messages[0].id);
-    await tab.confirm('Edit and replay', 'This payload replaces', { Payload: '70', 'only to the group': true });
+    await tab.confirm('Edit and replay', 'This payload replaces', { Payload: '70' });
     assert.deepEqual(await collect(1, worker.consume), [70]);
     assert.deepEqual(await others(), []);
   });

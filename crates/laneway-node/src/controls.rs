@@ -27,9 +27,12 @@ impl LaneControls {
                 id: self.resolve(queue).await?,
                 origin: None,
             };
-            self.dead_letters()
-                .start_task(source, new, TaskOptions::default())
-                .await
+            let service = self.dead_letters();
+            let mut options = TaskOptions::default();
+            if new.action == Action::Replay {
+                options.audience = service.default_audience(Kind::Lane).await?;
+            }
+            service.start_task(source, new, options).await
         })
     }
 

@@ -45,7 +45,8 @@ pub struct BulkRequest {
     pub dry_run: Option<bool>,
     /// Respond with 409 unless exactly this many match.
     pub expect_count: Option<u64>,
-    /// In a replay on a lane queue, deliver each message only to the consumer group that failed it.
+    /// In a replay on a lane queue, deliver each message only to the consumer group that failed it. Default
+    /// true. With false, every group receives it.
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub only_failed_group: Option<bool>,
 }
@@ -92,7 +93,8 @@ pub struct LetterReplay {
     /// The text of a new payload, in the form of a dead letter's `preview`. Lane queues and realms need JSON
     /// text.
     pub payload: Option<String>,
-    /// In a lane queue, deliver the message only to the consumer group that failed it.
+    /// In a lane queue, deliver the message only to the consumer group that failed it. Default true. With
+    /// false, every group receives it.
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub only_failed_group: Option<bool>,
 }
@@ -126,7 +128,8 @@ pub struct ReplayOptions<'a> {
     #[serde(borrow, default, alias = "data", skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "crate::transaction::given")]
     pub payload: Option<&'a RawValue>,
-    /// Deliver the message only to the consumer group that failed it. Excludes `queue` and `partition`.
+    /// Deliver the message only to the consumer group that failed it. Default false, as in Queen. Excludes
+    /// `queue` and `partition`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub only_failed_group: Option<bool>,

@@ -156,9 +156,11 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
         Some(texts) => Some(letter_ids(&call, texts).await?),
         None => None,
     };
+    let until = body.until.as_deref();
+    let until = until.map(|text| stamp::parse_time("until", text, stamp::Purpose::Action));
     let filter = Filter {
         ids,
-        until: parse("time", body.until.as_deref(), stamp::parse)?,
+        until: until.transpose().map_err(ApiError::bad_request)?,
         ..filter(body.group.as_deref(), body.search.as_deref())?
     };
     let cursor = parse("cursor", body.cursor.as_deref(), parse_cursor)?;
@@ -185,7 +187,8 @@ pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Res
     let (id, body): (_, LetterReplay) = (id?, call.body()?);
     call.free_body();
     let source = source(&call).await?;
-    let (audience, is_edited) = (audience(&source, body.only_failed_group)?, body.payload.is_some());
+    let audience = audience(&call, &source, body.only_failed_group).await?;
+    let is_edited = body.payload.is_some();
     if is_edited {
         // An edit puts the caller's own content into the queue.
         call.caller().check(Permission::Send)?;
@@ -283,12 +286,19 @@ pub(super) async fn source(call: &Call) -> Result<Source, ApiError> {
     Ok(call.gateway.node.inspector().dead_letter_source(scope).await?)
 }
 
-pub(super) fn audience(source: &Source, only_failed_group: Option<bool>) -> Result<Audience, ApiError> {
-    match Audience::of(only_failed_group) {
-        Audience::FailedGroup if source.kind != Kind::Lane => Err(ApiError::bad_request(
+pub(super) async fn audience(
+    call: &Call,
+    source: &Source,
+    only_failed_group: Option<bool>,
+) -> Result<Audience, ApiError> {
+    let service = call.gateway.node.dead_letter_service();
+    match only_failed_group {
+        None => Ok(service.default_audience(source.kind).await?),
+        Some(true) if source.kind != Kind::Lane => Err(ApiError::bad_request(
             "onlyFailedGroup applies only to lane queues: other dead letters always return to their own source alone",
         )),
-        audience => Ok(audience),
+        Some(true) => Ok(Audience::FailedGroup),
+        Some(false) => Ok(Audience::AllGroups),
     }
 }
 

@@ -74,12 +74,15 @@ async fn start(call: Call, action: Action) -> Result<Response, ApiError> {
     let source = source(&call).await?;
     let mut options = TaskOptions {
         letters: None,
-        audience: audience(&source, body.only_failed_group)?,
+        audience: match action {
+            Action::Replay => audience(&call, &source, body.only_failed_group).await?,
+            Action::Discard if body.only_failed_group == Some(true) => {
+                return Err(ApiError::bad_request("onlyFailedGroup applies only to a replay"));
+            }
+            Action::Discard => Audience::default(),
+        },
         error_group: group_key(body.error_group.as_deref())?,
     };
-    if action == Action::Discard && options.audience != Audience::AllGroups {
-        return Err(ApiError::bad_request("onlyFailedGroup applies only to a replay"));
-    }
     if source.origin.is_some() && body.origin.is_some() && source.origin != body.origin {
         return Err(ApiError::bad_request(
             "origin names another queue: give the dead-letter queue as queue",

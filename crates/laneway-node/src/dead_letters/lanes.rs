@@ -10,7 +10,7 @@ use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
 
 use super::filter::Predicate;
-use super::{DeadLetters, Found, Page, Stepped};
+use super::{DeadLetters, Found, Kind, Page, Stepped};
 use crate::api::triage::{Letter, LetterId, preview};
 use crate::api::{DeadLetterInfo, DeadLetterRef, ErrorClass, RequestError};
 use crate::lanes::Lanes;
@@ -86,6 +86,16 @@ pub(super) async fn discard(
     })
 }
 
+impl DeadLetters {
+    /// The audience of a replay without `onlyFailedGroup`. Only a lane queue has a choice.
+    pub async fn default_audience(&self, kind: Kind) -> Result<Audience, RequestError> {
+        match kind {
+            Kind::Lane => Box::pin(self.lanes.default_audience()).await,
+            Kind::Message | Kind::Realm => Ok(Audience::default()),
+        }
+    }
+}
+
 /// Replays as many of `ids` as fit one batch.
 pub(super) async fn replay(
     lanes: &Lanes,
@@ -106,7 +116,7 @@ pub(super) async fn replay(
             stepped.next = Some(letter_id(&named.row));
             break;
         }
-        if audience == Audience::AllGroups && has_replayed(partition, &named).await? {
+        if has_replayed(partition, &named).await? {
             interrupted.push(named.row.id);
         } else if let Some(prepared) =
             or_skip(&mut stepped, prepare_replay(lanes, partition, &named, None).await)?

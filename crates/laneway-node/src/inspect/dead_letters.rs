@@ -328,10 +328,16 @@ impl Inspector {
     /// Resolves dead letters of one lane in the given order, and returns how many still existed.
     async fn resolve_lane(&self, queue: &Member, ids: &[LetterId], action: Action) -> Result<u64, Error> {
         if queue.kind == Kind::Lane {
+            let audience = self.lanes.default_audience().await?;
             let mut resolved = 0;
             for row in ids.iter().map(|id| DeadLetterRef::Row(id.row())) {
                 resolved += match action {
-                    Action::Replay => u64::from(self.lanes.replay(None, row).await?.is_some()),
+                    Action::Replay => {
+                        let replay =
+                            self.lanes
+                                .replay_with(None, row, crate::Destination::default(), audience);
+                        u64::from(replay.await?.is_some())
+                    }
                     Action::Discard => self.lanes.delete_dead_letters(None, row).await?,
                 };
             }

@@ -45,7 +45,7 @@ pub enum Audience {
 }
 
 impl Audience {
-    /// From the option `onlyFailedGroup`.
+    /// From the option `onlyFailedGroup` on Queen's routes, whose contract makes a replay a push.
     pub fn of(only_failed_group: Option<bool>) -> Self {
         if only_failed_group == Some(true) {
             Self::FailedGroup
@@ -74,7 +74,14 @@ pub(crate) fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
 }
 
 impl Lanes {
-    /// Moves a dead letter back to the tail of its lane, once. `None`: there is no such row.
+    /// Who receives a replay that does not say: the group that failed it, since the others have their own
+    /// outcome. Below feature level 3 a message cannot be addressed.
+    pub(crate) async fn default_audience(&self) -> Result<Audience, RequestError> {
+        let can_address = self.router.has_level(FeatureLevel::RELEASE_0_3).await?;
+        Ok(Audience::of(Some(can_address)))
+    }
+
+    /// Moves a dead letter back to the tail of its lane, once, for all groups. `None`: there is no such row.
     pub(crate) async fn replay(
         &self,
         request_id: Option<RequestId>,
@@ -260,7 +267,7 @@ impl Replay {
         let Some(named) = found.answer.pop() else {
             return Ok(nothing);
         };
-        if audience == Audience::AllGroups && has_replayed(partition, &named).await? {
+        if has_replayed(partition, &named).await? {
             drop(shared);
             return redirect::redirect(lanes.clone(), group, self).await;
         }
@@ -402,7 +409,7 @@ async fn propose_replay(
         Reply::Replayed(answer) => Some(replayed(partition, answer).await?),
         Reply::Refused(Refusal::DeadLetterGone) => None,
         Reply::Refused(Refusal::GroupUnknown) => {
-            let message = "the consumer group that failed the message was deleted, so the dead letter is kept: replay it without onlyFailedGroup";
+            let message = "the consumer group that failed the message was deleted, so the dead letter is kept: to replay it to all groups, set onlyFailedGroup to false, or in ctl pass --all-groups";
             return Err(RequestError::of(
                 ErrorClass::Conflict,
                 ErrorCode::Conflict,

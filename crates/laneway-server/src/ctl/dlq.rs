@@ -112,8 +112,11 @@ pub(super) struct RetryArgs {
     /// Replacement payload: JSON, or any text in a message queue.
     #[arg(long, value_name = "JSON")]
     payload: Option<String>,
-    /// In a lane queue, deliver only to the consumer group that failed the message.
+    /// In a lane queue, deliver to every consumer group, and not only to the one that failed the message.
     #[arg(long)]
+    all_groups: bool,
+    /// Deliver only to the consumer group that failed the message, which is the default.
+    #[arg(long, conflicts_with = "all_groups")]
     only_failed_group: bool,
     /// Replay all matching dead letters of --queue, each to its own lane.
     #[arg(long, requires = "queue", conflicts_with_all = ["which", "payload"])]
@@ -164,7 +167,7 @@ impl DlqCommand {
                     action: TaskAction::Replay,
                     queue,
                     lane: args.lane.as_deref(),
-                    only_failed_group: args.only_failed_group,
+                    only_failed_group: args.named_audience(),
                 };
                 args.bulk.run(client, target, json, yes).await
             }
@@ -173,7 +176,7 @@ impl DlqCommand {
                     action: TaskAction::Discard,
                     queue,
                     lane: lane.as_deref(),
-                    only_failed_group: false,
+                    only_failed_group: None,
                 };
                 bulk.run(client, target, json, yes).await
             }
@@ -248,7 +251,6 @@ impl RetryArgs {
                 "give LANE_ID and TRANSACTION, or --id with an id that `dlq list` or the console shows, or --all with --queue for all that match"
             )
         );
-        let only_failed_group = self.checked_only_failed_group(client).await?;
         let letter = match (&self.which.id, self.which.from.as_deref()) {
             (None, _) => {
                 let (lane_id, transaction_id) = self.which.message(client).await?;
@@ -262,8 +264,10 @@ impl RetryArgs {
                 let found = letters::find(client, from, id).await?;
                 let Some(row) = found.row_id() else {
                     ensure!(
-                        self.queue.is_none() && self.lane.is_none() && !self.only_failed_group,
-                        Exit::Usage("--queue, --lane and --only-failed-group are for lane queues")
+                        !self.is_redirect() && self.named_audience().is_none(),
+                        Exit::Usage(
+                            "--queue, --lane, --all-groups and --only-failed-group are for lane queues"
+                        )
                     );
                     return found.replay(client, self.payload.clone(), json).await;
                 };
@@ -278,21 +282,32 @@ impl RetryArgs {
         to.queue = self.queue.as_deref().map(Text::from);
         to.partition = self.lane.as_deref().map(Text::from);
         to.payload = payload.transpose().context("--payload is not JSON")?;
-        to.only_failed_group = only_failed_group;
+        to.only_failed_group = self.audience_of_one(client).await?;
         shown(json, &client.replay_with(&letter, &to).await?, replayed)
     }
 
-    /// A node of release 0.2 would ignore the option, and replay to every group.
-    async fn checked_only_failed_group(&self, client: &Client) -> Result<Option<bool>> {
-        if !self.only_failed_group {
+    fn is_redirect(&self) -> bool {
+        self.queue.is_some() || self.lane.is_some()
+    }
+
+    /// `onlyFailedGroup`, if a flag gives it.
+    fn named_audience(&self) -> Option<bool> {
+        (self.all_groups || self.only_failed_group).then_some(self.only_failed_group)
+    }
+
+    /// `onlyFailedGroup` for Queen's routes, which replay to every group without it.
+    async fn audience_of_one(&self, client: &Client) -> Result<Option<bool>> {
+        if !self.named_audience().unwrap_or(!self.is_redirect()) {
             return Ok(None);
         }
+        // A node of release 0.2 would ignore the option.
         let features = client.features().await;
+        let can_address = !features.is_ok_and(|features| features.level < FeatureLevel::RELEASE_0_3.0);
         ensure!(
-            !features.is_ok_and(|features| features.level < FeatureLevel::RELEASE_0_3.0),
+            can_address || !self.only_failed_group,
             "--only-failed-group needs feature level 3: finish the upgrade with laneway ctl cluster finalize"
         );
-        Ok(Some(true))
+        Ok(can_address.then_some(true))
     }
 }
 

@@ -518,8 +518,12 @@ class AsyncLaneQueue(BaseLaneQueue):
         """Like the client's `find_message`, in this queue and its dead letters."""
         return await _lookup.find_message(self._transport, id, "lane", self.name)
 
-    async def replay(self, id: str | None = None, *, only_failed_group: bool = False) -> int:
-        """Appends one dead letter, or all, to its lane again. Returns how many."""
+    async def replay(self, id: str | None = None, *, only_failed_group: bool = True) -> int:
+        """Appends one dead letter, or all, to its lane again. Returns how many.
+
+        Only the consumer group that failed a message receives it, or every group if
+        `only_failed_group` is false.
+        """
         return await _dead_letters.replay(self._transport, "lane", self.name, id, only_failed_group)
 
     async def rate(self, group: str) -> Rate | None:

@@ -34,7 +34,7 @@ async def find(
 
 async def replay(transport: Transport, kind: str, queue: str, id: str | None, only_failed_group: bool) -> int:
     query = f"?kind={kind}&queue={escape(queue)}"
-    body = {"onlyFailedGroup": True} if only_failed_group else {}
+    body = {"onlyFailedGroup": only_failed_group} if kind == "lane" else {}
     if id is not None:
         path = f"/v1/dead-letters/messages/{escape(id)}/replay{query}"
         await transport.call("POST", path, body, is_idempotent=False)

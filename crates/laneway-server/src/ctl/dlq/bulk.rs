@@ -32,7 +32,7 @@ pub(crate) struct BulkArgs {
     /// Only this group from `dlq groups`.
     #[arg(long, value_name = "ID")]
     error_group: Option<String>,
-    /// Only failures since a time, or an age such as 2h.
+    /// Only failures since a time with its zone, or an age such as 2h.
     #[arg(long, value_name = "TIME", value_parser = times::time_or_age)]
     since: Option<String>,
     /// Only failures up to a time or an age.
@@ -54,7 +54,7 @@ pub(super) struct Target<'a> {
     pub(super) action: TaskAction,
     pub(super) queue: &'a str,
     pub(super) lane: Option<&'a str>,
-    pub(super) only_failed_group: bool,
+    pub(super) only_failed_group: Option<bool>,
 }
 
 impl BulkArgs {
@@ -74,7 +74,7 @@ impl BulkArgs {
         (request.from, request.to) = (self.since.clone(), self.until.clone());
         request.max_messages_per_second = self.rate.map(Int);
         request.dry_run = Some(self.dry_run || !yes);
-        request.only_failed_group = Some(target.only_failed_group);
+        request.only_failed_group = target.only_failed_group;
         let kind = self.kind.as_deref();
         let mut bulk = match client.start_bulk_task(queue, kind, action, &request).await {
             Err(ClientError::Refused(mut refusal)) if refusal.message.starts_with("origin names another") => {

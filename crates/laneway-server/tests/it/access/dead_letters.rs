@@ -102,7 +102,7 @@ async fn ctl_runs_filtered_tasks_on_a_message_queue_by_either_name() {
         (json!({"error": "Timeout"}), 2),
         (json!({"errorContains": "INPUT"}), 1),
         (json!({"orderingKey": "g"}), 0),
-        (json!({"from": "2999-01-01"}), 0),
+        (json!({"from": "2999-01-01T00:00Z"}), 0),
         (json!({"ids": [first.to_uppercase()]}), 1),
         (json!({"ids": []}), 0),
     ] {
@@ -273,7 +273,7 @@ async fn a_replay_can_go_to_the_failed_group_alone() {
         admin,
         &format!("retry --id {} --only-failed-group --payload 10", rows[0]),
     );
-    dlq(admin, &format!("retry --id {}", rows[1]));
+    dlq(admin, &format!("retry --id {} --all-groups", rows[1]));
     let task = dlq(admin, "retry --all --queue q --only-failed-group --yes");
     assert_eq!(
         json!([task["processed"], task["onlyFailedGroup"]]),
@@ -307,6 +307,90 @@ async fn a_replay_can_go_to_the_failed_group_alone() {
         )
         .await;
     assert_eq!(admin.expect(200, "GET /api/v1/dlq").await["total"], 1);
+}
+
+/// Makes the groups `a` and `b` fail the same two messages, which `ok` completes. Returns the rows' ids.
+async fn fail_in_two_groups(http: &Http) -> Vec<String> {
+    let push = json!({"items": [{"queue": "q", "payload": 1}, {"queue": "q", "payload": 2}]});
+    http.expect(201, &format!("POST /api/v1/push {push}")).await;
+    for group in ["a", "a", "b", "b"] {
+        let pop = format!("GET /api/v1/pop/queue/q?subscriptionMode=all&batch=1&consumerGroup={group}");
+        let mut ack = http.until(200, "", &pop).await["messages"][0].take();
+        (ack["status"], ack["consumerGroup"]) = (json!("dlq"), json!(group));
+        http.expect(200, &format!("POST /api/v1/ack {ack}")).await;
+    }
+    assert_eq!(consume(http, "q", "ok").await, json!([1, 2]));
+    let listed = http.expect(200, "GET /api/v1/dlq?queue=q").await;
+    let rows = listed["messages"].as_array().unwrap().iter().rev();
+    rows.map(|row| row["id"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Waits until no dead letter is left, and returns what `a`, `b` and `ok` then get.
+async fn replayed_to_groups(http: &Http) -> Value {
+    http.get_until("/api/v1/dlq?queue=q", |page| page["total"] == 0)
+        .await;
+    let mut received = Vec::new();
+    for group in ["a", "b", "ok"] {
+        received.push(consume(http, "q", group).await);
+    }
+    received.into()
+}
+
+#[tokio::test]
+async fn each_group_gets_its_own_dead_letters_once_by_default() {
+    let cluster = Cluster::start(1).await;
+    let (admin, own) = (&cluster.admin, json!([[1, 2], [1, 2], []]));
+    fail_in_two_groups(admin).await;
+    dlq(admin, "retry --all --queue q --yes");
+    assert_eq!(replayed_to_groups(admin).await, own);
+    for row in fail_in_two_groups(admin).await {
+        dlq(admin, &format!("retry --id {row}"));
+    }
+    assert_eq!(replayed_to_groups(admin).await, own);
+    for row in fail_in_two_groups(admin).await {
+        admin
+            .expect(200, &format!("POST {D}/messages/{row}/replay?queue=q {{}}"))
+            .await;
+    }
+    assert_eq!(replayed_to_groups(admin).await, own);
+    for line in [
+        format!("POST {D}/tasks/replay?queue=q {{}}"),
+        format!(r#"POST {D}/replay?kind=lane&queue=q {{"until":"2100-01-01T00:00:00Z"}}"#),
+        "POST /api/v1/resources/queues/q/dlq/replay {}".to_owned(),
+    ] {
+        fail_in_two_groups(admin).await;
+        let (status, response) = admin.send(&line).await;
+        assert!(status < 300, "{line}: {response}");
+        assert_eq!(replayed_to_groups(admin).await, own, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn every_group_gets_a_replay_that_asks_for_it_or_uses_a_route_of_queen() {
+    let cluster = Cluster::start(1).await;
+    let (admin, all) = (&cluster.admin, json!([[1, 2, 1, 2], [1, 2, 1, 2], [1, 2, 1, 2]]));
+    fail_in_two_groups(admin).await;
+    dlq(admin, "retry --all --queue q --all-groups --yes");
+    assert_eq!(replayed_to_groups(admin).await, all);
+    for row in fail_in_two_groups(admin).await {
+        admin
+            .expect(200, &format!("POST /api/v1/dlq/{row}/replay {{}}"))
+            .await;
+    }
+    assert_eq!(replayed_to_groups(admin).await, all);
+
+    // The dead letter of a deleted group is kept, and the error says how to replay it.
+    let row = fail_in_lane(admin, "a", json!(3)).await;
+    admin
+        .expect(200, "DELETE /api/v1/consumer-groups/a/queues/q")
+        .await;
+    let replay = format!("POST {D}/messages/{row}/replay?queue=q");
+    let refused = admin.expect(409, &format!("{replay} {{}}")).await;
+    assert!(refused.to_string().contains("--all-groups"), "{refused}");
+    admin
+        .expect(200, &format!(r#"{replay} {{"onlyFailedGroup":false}}"#))
+        .await;
+    assert_eq!(consume(admin, "q", "b").await, json!([3, 3]));
 }
 
 #[tokio::test]
