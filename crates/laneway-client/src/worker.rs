@@ -135,9 +135,6 @@ impl Worker {
     }
 
     /// Sets how many handlers run at once, from 1 to 10,000. The default is 1.
-    ///
-    /// One worker runs the messages of a standard queue's group one at a time, unless the queue has
-    /// `fair_groups`. So a limit per key above 1 takes that setting or several workers.
     pub fn concurrency(mut self, handlers: usize) -> Self {
         self.concurrency = Concurrency::new(handlers);
         self

@@ -1,7 +1,7 @@
 """The groups of a standard queue, which may also have messages without one."""
 
 import pytest
-from conftest import Queue, wait_until
+from conftest import Queue, running, wait_until
 
 import laneway
 
@@ -35,3 +35,25 @@ def test_one_group_is_limited_paused_and_purged(client, name):
         queue.send("resumed", group="acme")
         acme.resume()
         wait_until(lambda: done == ["other", "resumed"])
+
+
+def test_a_failure_in_a_batch_does_not_repeat_the_later_messages_of_a_limited_group(client, name):
+    queue, seen = client.message_queue(name), []
+    queue.create(limits=laneway.Limits(per_key=laneway.KeyLimits(max_in_flight=10)))
+    for data in ("bad", "a", "b"):
+        queue.send(data, group="tenant")
+
+    def handle(messages: list[laneway.Message]) -> None:
+        for message in messages:
+            seen.append(message.data)
+            if message.data == "bad" and message.attempt == 1:
+                message.fail(ValueError("once"))
+
+    def is_empty() -> bool:
+        counts = queue.info()["approximate"]
+        return bool(counts["visible"] + counts["inFlight"] + counts["delayed"] == 0)
+
+    with running(queue.batch_worker(handle, size=3, wait=1, retry_delay=0)):
+        wait_until(lambda: seen.count("bad") == 2)
+        wait_until(is_empty)
+    assert sorted(seen) == ["a", "b", "bad", "bad"]

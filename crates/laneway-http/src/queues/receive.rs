@@ -128,8 +128,8 @@ fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHint
         &call.gateway.receive_context().confirms,
     );
     let mut hints = wire::WorkerHints::default();
-    hints.unordered_groups = queue.has(Flag::FairGroups);
-    let has_controls = hints.unordered_groups || queue.needs_grants() || queue.limits_groups();
+    hints.unordered_groups = !queue.is_fifo();
+    let has_controls = queue.has(Flag::FairGroups) || queue.needs_grants() || queue.limits_groups();
     // A prefetched delivery that is lost with its worker would use up an attempt.
     let mut jobs = received.iter().filter_map(|it| it.job.as_ref());
     hints.may_prefetch = !has_controls

@@ -158,7 +158,7 @@ pub struct WorkerHints {
     /// Every node accepts a receive with `onePerGroup` for this queue. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_per_group: bool,
-    /// The queue has `fairGroups`, so messages of one group may run at the same time. Absent if false.
+    /// It is a standard queue, so the messages of one group run and fail independently. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unordered_groups: bool,
     /// Every node accepts a receive with `results`. Absent if false.
