@@ -25,7 +25,8 @@ pub(crate) async fn put(gateway: Gateway, request: Request) -> Result<Response, 
     let mut spec: wire::ScheduleSpec = call.body()?;
     call.gateway.unpack_job_options(&mut spec.message)?;
     let caller = call.caller();
-    let keeps_paused = call.query.flag("keepPaused") && spec.paused.is_none();
+    let asks_to_resume = call.query.text("keepPaused").is_some() && !call.query.flag("keepPaused");
+    let keeps_paused = spec.paused.is_none() && !asks_to_resume;
     let (mut definition, content) = from_wire(spec)?;
     definition.queue = target(&call, &definition).await?;
     let schedules = call.gateway.node.schedules();

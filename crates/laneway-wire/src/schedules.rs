@@ -80,7 +80,7 @@ pub struct ScheduleSpec {
     /// After an outage, send the `latest` missed run (the default), `all` (the last 1,000) or `none`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missed: Option<Missed>,
-    /// Whether runs are skipped. Default false.
+    /// Whether runs are skipped. If it is omitted, a paused schedule stays paused, and a new one runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub paused: Option<bool>,

@@ -24,6 +24,13 @@ impl<T: Clone> Patch<T> {
             Self::Set(value) => value.clone(),
         }
     }
+
+    fn or_reset(self) -> Self {
+        match self {
+            Self::Keep => Self::Reset,
+            given => given,
+        }
+    }
 }
 
 /// One patch per field of [`QueueSettings`].
@@ -77,6 +84,36 @@ impl SettingsPatch {
     /// A patch that says nothing.
     pub fn keep() -> Self {
         Self::default()
+    }
+
+    /// The patch to merge for a `configure` that replaces the settings. It resets every omitted option except
+    /// encryption, which only a request that names it turns off.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_replacement(self) -> Self {
+        Self {
+            namespace: self.namespace.or_reset(),
+            task: self.task.or_reset(),
+            lease_seconds: self.lease_seconds.or_reset(),
+            retry_limit: self.retry_limit.or_reset(),
+            retry_delay_ms: self.retry_delay_ms.or_reset(),
+            messages_max: self.messages_max.or_reset(),
+            ttl_seconds: self.ttl_seconds.or_reset(),
+            priority: self.priority.or_reset(),
+            dead_letter_queue: self.dead_letter_queue.or_reset(),
+            dlq_after_max_retries: self.dlq_after_max_retries.or_reset(),
+            delayed_processing_seconds: self.delayed_processing_seconds.or_reset(),
+            window_buffer_seconds: self.window_buffer_seconds.or_reset(),
+            retention_seconds: self.retention_seconds.or_reset(),
+            completed_retention_seconds: self.completed_retention_seconds.or_reset(),
+            retention_enabled: self.retention_enabled.or_reset(),
+            encryption_enabled: self.encryption_enabled,
+            wait_seconds_max: self.wait_seconds_max.or_reset(),
+            pop_wait_ms_min: self.pop_wait_ms_min.or_reset(),
+            dedup_window_seconds: self.dedup_window_seconds.or_reset(),
+            retention_sink_hold: self.retention_sink_hold.or_reset(),
+            retention_sink_hold_seconds_max: self.retention_sink_hold_seconds_max.or_reset(),
+        }
     }
 
     /// The settings that it makes of `base`; what it resets becomes that of `defaults`.

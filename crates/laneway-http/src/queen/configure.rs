@@ -28,19 +28,8 @@ pub(crate) async fn configure(gateway: Gateway, request: Request) -> Result<Resp
     request_id(&parts.headers)?;
     let request = parse(&received.bytes)?;
     gateway.principal().check_queue(&request.queue)?;
-    let resets_encryption = !request.merge
-        && request.patch.encryption_enabled == Patch::Keep
-        && gateway
-            .node
-            .known_queue(&request.queue)
-            .is_some_and(|row| row.settings.encryption_enabled);
     let row = gateway.node.configure(request).await;
     let row = row.map_err(|error| error.advising("retry: the request is idempotent"))?;
-    if resets_encryption {
-        warning::add(
-            "encryption is now off because encryptionEnabled was omitted (mode merge keeps it)".to_owned(),
-        );
-    }
     warn_of_unenforced(&row.settings, gateway.node.is_max_wait_inert(&row));
     let note = AuditNote::Changed {
         queue: row.name.clone(),

@@ -116,7 +116,7 @@ async fn other_spellings_mean_the_same() {
     for query in [
         "group=a&subscriptionMode=ALL&leaseSeconds=-1",
         "consumer_group=b&subscription_mode=Earliest&lease_seconds=5m",
-        "group=c%0D&subscriptionFrom=2020-01-01&wait=YES&timeout=30s",
+        "group=c%0D&subscriptionFrom=2020-01-01+00:00z&wait=YES&timeout=30s",
     ] {
         let popped = broker.pop("q/partition/42%0D", query).await;
         assert_eq!(payloads(&popped), [json!({"lease_time": 1})], "{query}");
@@ -182,18 +182,27 @@ async fn doubtful_input_gets_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn turning_encryption_off_by_omission_gets_a_warning() {
+async fn encryption_stays_on_until_a_configure_names_it() {
     let keys = [laneway_node::EncryptionKey([7; 32])];
     let broker = Broker::start_with_keys(&keys).await;
-    for (body, warns) in [
-        (json!({"queue": "q", "encryptionEnabled": true}), false),
-        (json!({"queue": "q", "encryptionEnabled": false}), false),
-        (json!({"queue": "q", "encryptionEnabled": true}), false),
-        (json!({"queue": "q", "mode": "merge"}), false),
-        (json!({"queue": "q"}), true),
+    for (body, is_encrypted) in [
         (json!({"queue": "q"}), false),
+        (json!({"queue": "q", "encryptionEnabled": true}), true),
+        (json!({"queue": "q", "mode": "merge"}), true),
+        (json!({"queue": "q", "options": {"leaseTime": 5}}), true),
+        (json!({"queue": "q", "mode": "replace"}), true),
+        (json!({"queue": "q", "encryptionEnabled": false}), false),
+        (json!({"queue": "q", "encryptionEnabled": true}), true),
+        (
+            json!({"queue": "q", "options": {"encryptionEnabled": null}}),
+            false,
+        ),
     ] {
         let response = broker.post("/api/v1/configure", &body).await.expect(200);
-        assert_eq!(response.header("laneway-warning").is_some(), warns, "{body}");
+        assert_eq!(
+            response.json()["options"]["encryptionEnabled"],
+            is_encrypted,
+            "{body}"
+        );
     }
 }

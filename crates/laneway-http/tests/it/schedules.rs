@@ -260,7 +260,7 @@ async fn bad_definition_names_its_field_and_stores_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn put_keeps_a_pause_only_if_it_asks_to() {
+async fn put_keeps_a_pause_unless_it_names_it() {
     let broker = with_queues(Broker::start().await).await;
     for (status, query, changes, is_paused) in [
         (201, "?keepPaused=true", json!({}), false),
@@ -268,6 +268,9 @@ async fn put_keeps_a_pause_only_if_it_asks_to() {
         (200, "?keepPaused=true", json!({"cron": "@daily"}), true),
         (200, "?keepPaused=true", json!({"paused": false}), false),
         (200, "", json!({"paused": true}), true),
+        (200, "", json!({}), true),
+        (200, "", json!({"cron": "@daily"}), true),
+        (200, "?keepPaused=false", json!({}), false),
         (200, "", json!({}), false),
     ] {
         let (line, body) = (format!("PUT /v1/schedules/a{query}"), spec(changes));

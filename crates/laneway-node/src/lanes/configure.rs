@@ -22,10 +22,15 @@ impl Lanes {
         self.check_names(&request.queue, &[])?;
         let name = request.queue.to_string();
         let sets_max_wait = matches!(request.patch.wait_seconds_max, Patch::Set(1..));
+        let patch = if request.merge {
+            request.patch
+        } else {
+            request.patch.into_replacement()
+        };
         let command = CatalogCommand::Configure {
             name,
-            patch: request.patch,
-            merge: request.merge,
+            patch,
+            merge: true,
         };
         let row = match self.router.propose_to_catalog(command).await?.noted() {
             (CatalogReply::Queue { row, .. }, _) => row,

@@ -68,7 +68,7 @@ pub(super) struct SetArgs {
     /// Skip runs until the schedule is resumed.
     #[arg(long)]
     paused: bool,
-    /// Leave a paused schedule paused. Otherwise it resumes.
+    /// Leave a paused schedule paused, which is the default. `schedule resume` resumes it.
     #[arg(long, conflicts_with = "paused")]
     keep_paused: bool,
     /// The lane of a lane queue.
@@ -151,7 +151,7 @@ impl SetArgs {
         (spec.cron, spec.every) = (self.cron.clone(), self.every);
         (spec.time_zone, spec.missed) = (self.time_zone.clone(), self.missed);
         (spec.queue, spec.lane) = (self.queue.clone(), self.lane.clone());
-        spec.paused = (!self.keep_paused).then_some(self.paused);
+        spec.paused = (self.paused && !self.keep_paused).then_some(true);
         let message = &mut spec.message;
         (message.body, message.group_id) = (self.body.clone(), self.group.clone());
         (message.priority, message.ttl) = (self.priority, self.ttl);

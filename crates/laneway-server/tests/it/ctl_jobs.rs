@@ -236,7 +236,7 @@ fn schedule_and_topic_reach_a_queue() {
     ctl.ok("queue create q");
     ctl.ok("schedules set s q tick --every 30d");
     assert_eq!(ctl.json("schedules pause s")["nextRuns"], json!([]));
-    for (flags, is_paused) in [(" --keep-paused", true), ("", false), (" --paused", true)] {
+    for (flags, is_paused) in [(" --keep-paused", true), ("", true), (" --paused", true)] {
         let set = ctl.json(&format!("schedules set s q tick --every 30d{flags}"));
         assert_eq!(set["paused"], is_paused, "{flags}");
     }

@@ -9,7 +9,7 @@ const QUEUE: Parameter = ("queue", Text, "Only schedules that send to a queue of
 const KEEP_PAUSED: Parameter = (
     "keepPaused",
     Boolean,
-    "If the body has no `paused`, a paused schedule stays paused.",
+    "If the body has no `paused`, a paused schedule stays paused. Default true.",
 );
 
 #[doc(hidden)]

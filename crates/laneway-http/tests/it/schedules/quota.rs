@@ -37,7 +37,7 @@ async fn schedule_that_would_exceed_the_quota_is_rejected() {
         "{error}"
     );
     put(201, "more", json!({"paused": true})).await;
-    put(429, "more", json!({})).await;
+    put(429, "more", json!({"paused": false})).await;
 
     // Above the quota, a change that adds no runs still works.
     assert_eq!(set(&broker, json!(5)).await, json!({"limit": 5, "used": 11}));
@@ -52,7 +52,7 @@ async fn schedule_that_would_exceed_the_quota_is_rejected() {
         assert!(metrics.contains(&line), "{line}");
     }
     assert_eq!(set(&broker, Value::Null).await, json!({"limit": null, "used": 7}));
-    put(200, "more", json!({})).await;
+    put(200, "more", json!({"paused": false})).await;
 }
 
 #[tokio::test(start_paused = true)]

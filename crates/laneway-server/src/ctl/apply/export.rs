@@ -77,6 +77,8 @@ fn items(live: &Live, kind: Kind, parent: &str) -> Vec<Value> {
     let mut list = Vec::new();
     for (number, (key, resource)) in (1..).zip(resources) {
         let mut fields = resource.fields.clone();
+        // With these defaults in the file, a later apply would resume a pause or turn encryption off.
+        fields.retain(|name, value| !matches!(&**name, "paused" | "encryptionEnabled") || *value != false);
         for (field, slot) in secrets::slots(&mut fields) {
             let variable = format!("webhook_{parent}_{number}_{field}")
                 .replace(|c: char| !c.is_ascii_alphanumeric(), "_");
