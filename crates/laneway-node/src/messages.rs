@@ -21,6 +21,7 @@ pub(crate) mod head;
 mod header;
 pub(crate) mod history;
 mod idempotency;
+mod implicit_queues;
 pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod lease;
@@ -62,6 +63,8 @@ pub(crate) mod workflows;
 
 pub use error::{Error, ErrorCode, SettleError};
 pub use laneway_core::ids::MessageId;
+#[doc(hidden)]
+pub use laneway_core::messages::TopicSource;
 pub use laneway_core::messages::{
     BATCH_MESSAGES_MAX, Backoff, DeadLetterPolicy, DedupScope, MessageState, NewQueue, NewRedrive,
     NewSubscription, Queue, QueueKey, QueuePatch, QueueType, REDRIVE_RATE_DEFAULT, Receipt, ReceiptError,

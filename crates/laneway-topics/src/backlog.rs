@@ -6,11 +6,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_node::FeatureLevel;
 use laneway_node::internal::consumer::Outcome;
-use laneway_node::messages::{DeadLetterInfo, Messages, Queue, ResourceId, SettleAction, WallTime};
+use laneway_node::messages::{
+    DeadLetterInfo, Error, ErrorCode, Messages, Queue, QueueRef, ResourceId, SettleAction, WallTime,
+};
 use laneway_webhook::internal::Post;
 
 use crate::fan_out::{Destination, is_permanent};
-use crate::queues::named;
+use crate::queues::{as_source, named};
 use crate::record::{Delivery, Notification};
 use crate::topics::Topics;
 use crate::types::{Endpoint, Subscription};
@@ -37,6 +39,13 @@ impl Verdict {
             Self::Wait
         }
     }
+}
+
+/// An undeliverable copy that no dead-letter queue has taken yet.
+struct Failed<'a> {
+    copy: Delivery<'a>,
+    info: DeadLetterInfo,
+    verdict: &'a mut Verdict,
 }
 
 /// A copy that still fails at this age is undeliverable.
@@ -157,14 +166,8 @@ impl Topics {
         verdict
     }
 
-    fn count_dropped(&self, backlog: &Queue, copies: &[Delivery<'_>]) {
-        self.counters().dropped.fetch_add(copies.len() as u64, Relaxed);
-        let old = copies.iter().filter(|copy| is_old(**copy, self.messages().now()));
-        self.messages().note_expired_copies(backlog, old.count() as u64);
-    }
-
-    /// Moves the undeliverable copies to the dead-letter queue, or counts them as dropped. They wait if that
-    /// queue is full.
+    /// Moves the undeliverable copies to the subscription's dead-letter queue, or else to the topic's
+    /// implicit one. Those that neither takes are counted as dropped.
     async fn give_up(
         &self,
         subscription: &Subscription,
@@ -172,39 +175,86 @@ impl Topics {
         deliveries: &[Delivery<'_>],
         verdicts: &mut [Verdict],
     ) {
-        let (mut failed, mut failed_verdicts, mut infos) = (Vec::new(), Vec::new(), Vec::new());
-        for (delivery, verdict) in deliveries.iter().zip(verdicts) {
+        let mut failed = Vec::new();
+        for (&copy, verdict) in deliveries.iter().zip(verdicts) {
             if let Verdict::Undeliverable(reason) = verdict {
-                infos.push(DeadLetterInfo {
+                let info = DeadLetterInfo {
                     source: backlog.id,
                     source_name: format!("{}:{}", subscription.topic.name, subscription.id),
                     // The time of the append takes its place.
                     at: WallTime(0),
                     reason: std::mem::take(reason),
-                    receive_count: delivery.notification.receive_count,
-                });
-                failed.push(*delivery);
-                failed_verdicts.push(verdict);
+                    receive_count: copy.notification.receive_count,
+                };
+                failed.push(Failed { copy, info, verdict });
             }
         }
-        let (counters, queue) = (self.counters(), subscription.settings.dead_letter_queue.as_ref());
-        let Some(name) = queue.filter(|_| !failed.is_empty()) else {
-            self.count_dropped(backlog, &failed);
-            return;
-        };
+        let Subscription { topic, settings, .. } = subscription;
+        if let Some(name) = settings.dead_letter_queue.as_ref().filter(|_| !failed.is_empty()) {
+            failed = self
+                .dead_letter(&named(&topic.project, name), failed, is_permanent)
+                .await;
+        }
+        if !failed.is_empty() && !settings.drops_failed_copies() {
+            failed = Box::pin(self.keep_for_topic(subscription, failed)).await;
+        }
+        self.counters().dropped.fetch_add(failed.len() as u64, Relaxed);
+        let old = failed
+            .iter()
+            .filter(|one| is_old(one.copy, self.messages().now()));
+        self.messages().note_expired_copies(backlog, old.count() as u64);
+    }
+
+    /// Like [`Self::dead_letter`], with the topic's implicit dead-letter queue.
+    async fn keep_for_topic<'a>(
+        &self,
+        subscription: &Subscription,
+        mut failed: Vec<Failed<'a>>,
+    ) -> Vec<Failed<'a>> {
+        match self
+            .messages()
+            .keep_failed_copies(as_source(&subscription.topic))
+            .await
+        {
+            Ok(Some(queue)) => {
+                // If it has just been deleted, the next attempt creates it again.
+                let is_final = |error: &Error| is_permanent(error) && error.code != ErrorCode::QueueNotFound;
+                return self.dead_letter(&QueueRef::from(&*queue), failed, is_final).await;
+            }
+            Ok(None) => {}
+            Err(error) => {
+                let text = format!("cannot create a queue for undeliverable copies: {error}");
+                self.report(&subscription.topic, subscription.id, text);
+                failed.drain(..).for_each(|one| *one.verdict = Verdict::Wait);
+            }
+        }
+        failed
+    }
+
+    /// Sends the copies to a dead-letter queue, and returns those that it has rejected for good. After any
+    /// other error, such as a full queue, a copy waits in its backlog.
+    async fn dead_letter<'a>(
+        &self,
+        queue: &QueueRef,
+        failed: Vec<Failed<'a>>,
+        is_final: fn(&Error) -> bool,
+    ) -> Vec<Failed<'a>> {
+        let copies: Vec<_> = failed.iter().map(|one| one.copy).collect();
+        let mut infos: Vec<_> = failed.iter().map(|one| one.info.clone()).collect();
         if self.0.node.feature_level() < FeatureLevel::RELEASE_0_4 {
             infos.clear();
         }
-        let queue = named(&subscription.topic.project, name);
         let results = self
-            .send_copies(&queue, &failed, Destination::DeadLetterQueue(&infos))
+            .send_copies(queue, &copies, Destination::DeadLetterQueue(&infos))
             .await;
-        for ((result, verdict), copy) in results.into_iter().zip(failed_verdicts).zip(failed) {
+        let mut rejected = Vec::new();
+        for (result, one) in results.into_iter().zip(failed) {
             match result {
-                Ok(()) => drop(counters.dead_lettered.fetch_add(1, Relaxed)),
-                Err(error) if is_permanent(&error) => self.count_dropped(backlog, &[copy]),
-                Err(_) => *verdict = Verdict::Wait,
+                Ok(()) => drop(self.counters().dead_lettered.fetch_add(1, Relaxed)),
+                Err(error) if is_final(&error) => rejected.push(one),
+                Err(_) => *one.verdict = Verdict::Wait,
             }
         }
+        rejected
     }
 }

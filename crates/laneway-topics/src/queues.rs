@@ -3,12 +3,14 @@
 
 use std::sync::{Arc, Weak};
 
+use laneway_node::FeatureLevel;
 use laneway_node::internal::{BacklogOwner, Controls, TopicBacklogs};
 use laneway_node::messages::{
     Error, Messages, NewMessage, NewQueue, Queue, QueueKey, QueuePatch, QueueRef, QueueType, ResourceId,
-    SentMessage,
+    SentMessage, TopicSource,
 };
 
+use crate::directory::topic_key;
 use crate::topics::{Shared, Topics};
 use crate::types::{Endpoint, Subscription, TopicRef};
 use crate::validate::MESSAGE_BYTES_MAX;
@@ -73,16 +75,35 @@ impl TopicBacklogs for Owners {
         let topics = Topics(self.0.upgrade()?);
         let directory = topics.directory();
         let subscription = &directory.subscription(project, holder.subscription()?)?.value;
+        let has_implicit_queue = !subscription.settings.drops_failed_copies()
+            && topics.0.node.feature_level() >= FeatureLevel::RELEASE_0_10;
         Some(BacklogOwner {
             project: project.to_owned(),
             topic: subscription.topic.name.clone(),
-            has_dead_letter_queue: subscription.settings.dead_letter_queue.is_some(),
+            has_dead_letter_queue: has_implicit_queue || subscription.settings.dead_letter_queue.is_some(),
         })
     }
 }
 
 fn holding_project(project: &str) -> String {
     format!("{PROJECT_PREFIX}{project}")
+}
+
+fn queue_type(topic: &TopicRef) -> QueueType {
+    if topic.is_fifo() {
+        QueueType::Fifo
+    } else {
+        QueueType::Standard
+    }
+}
+
+pub(crate) fn as_source(topic: &TopicRef) -> TopicSource {
+    TopicSource {
+        project: topic.project.clone(),
+        name: topic.name.clone(),
+        key: topic_key(topic),
+        queue_type: queue_type(topic),
+    }
 }
 
 /// Unlike [`QueueRef::new`], this never takes the name for an id.
@@ -94,6 +115,12 @@ pub(crate) fn named(project: &str, name: &str) -> QueueRef {
 }
 
 impl Topics {
+    /// The name of the queue that the broker has created for the topic's undeliverable copies.
+    pub fn failed_copies_queue(&self, topic: &TopicRef) -> Option<String> {
+        let queue = self.messages().failed_copies_queue(&as_source(topic))?;
+        Some(queue.name.clone())
+    }
+
     /// The inboxes and backlogs of all projects that this node knows.
     pub(crate) fn holding_queues(&self) -> Vec<Arc<Queue>> {
         self.messages()
@@ -114,11 +141,7 @@ impl Topics {
         let new = NewQueue {
             project: holding_project(&topic.project),
             name: holder.name(topic),
-            queue_type: if topic.is_fifo() {
-                QueueType::Fifo
-            } else {
-                QueueType::Standard
-            },
+            queue_type: queue_type(topic),
             settings: QueuePatch {
                 // Retention would drop messages unseen. The backlog's worker gives up on them instead.
                 retention_seconds: Some(u32::MAX),

@@ -45,6 +45,8 @@ impl Topics {
                 Some(found) => {
                     let mut settings = found.value.settings.clone();
                     edit(&mut settings);
+                    // The protocol that created the subscription has decided this.
+                    settings.set_drops_failed_copies(found.value.settings.drops_failed_copies());
                     if settings != found.value.settings {
                         return Err(Error::SubscriptionExists);
                     }

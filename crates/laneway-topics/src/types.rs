@@ -188,6 +188,25 @@ pub struct SubscriptionSettings {
     pub metadata: BTreeMap<String, String>,
 }
 
+impl SubscriptionSettings {
+    const DROPS_KEY: &str = "laneway.dropsFailedCopies";
+
+    /// Whether an undeliverable copy is dropped unless `dead_letter_queue` takes it, as in Amazon SNS.
+    pub fn drops_failed_copies(&self) -> bool {
+        self.metadata.contains_key(Self::DROPS_KEY)
+    }
+
+    /// It is stored in the metadata, which nodes of earlier releases keep when they change a subscription.
+    pub fn set_drops_failed_copies(&mut self, drops: bool) {
+        if drops {
+            self.metadata
+                .insert(Self::DROPS_KEY.to_owned(), "true".to_owned());
+        } else {
+            self.metadata.remove(Self::DROPS_KEY);
+        }
+    }
+}
+
 /// How a subscription's deliveries are going.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SubscriptionStatus {

@@ -122,18 +122,20 @@ pub async fn subscribe(
         queue,
         request,
         SecretHeaders::default(),
+        false,
         idempotency_key,
     )
     .await
 }
 
-/// Like [`subscribe`], with headers for every delivery.
+/// Like [`subscribe`], with headers for every delivery, and perhaps paused.
 pub async fn subscribe_with_headers(
     node: &Node,
     policy: &AddressPolicy,
     queue: &QueueRef,
     request: SubscribeRequest,
     headers: SecretHeaders,
+    paused: bool,
     idempotency_key: Option<&str>,
 ) -> Result<Subscription, Error> {
     // A missing queue is reported before a bad URL.
@@ -151,7 +153,7 @@ pub async fn subscribe_with_headers(
         )?,
     };
     node.message_queues()
-        .create_subscription(queue, new, idempotency_key)
+        .create_subscription_with(queue, new, paused, idempotency_key)
         .await
 }
 

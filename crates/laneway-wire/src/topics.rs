@@ -94,6 +94,10 @@ pub struct Topic {
     pub sns_attributes: BTreeMap<String, String>,
     /// Number of subscriptions, including those that wait for a confirmation.
     pub subscriptions: u32,
+    /// The queue that the broker has created for the undeliverable copies that no `deadLetterQueue` took.
+    /// Absent until there is such a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_copies_queue: Option<String>,
     /// RFC 3339.
     pub created_at: String,
 }
@@ -110,6 +114,7 @@ impl Topic {
             tags: BTreeMap::new(),
             sns_attributes: BTreeMap::new(),
             subscriptions: 0,
+            failed_copies_queue: None,
             created_at,
         }
     }
@@ -273,8 +278,12 @@ pub struct TopicSubscription {
     pub filter: Option<Filter>,
     /// What the filter is applied to.
     pub filter_scope: FilterScope,
-    /// The queue that gets undeliverable messages. Without one they are dropped.
+    /// The queue that gets undeliverable messages. Without one they go to the topic's `failedCopiesQueue`.
     pub dead_letter_queue: Option<String>,
+    /// It was created through SNS, so it drops the undeliverable messages that `deadLetterQueue` does not
+    /// take. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drops_failed_copies: bool,
     /// Null is the default.
     #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub retry: Option<TopicRetryPolicy>,

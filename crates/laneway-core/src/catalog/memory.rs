@@ -158,13 +158,18 @@ impl CatalogMachine {
                         .lasting(new.settings.get(Setting::EXPIRES_AFTER).flatten().map(u64::from)),
                 }
             }
+            // Refusing it would keep the copies in their backlog.
+            AdminAction::KeepFailedCopies(_) => Growth::None,
             AdminAction::Change(queue, action) => match action {
                 QueueAction::Update(patch) => {
                     self.update_growth(*queue, patch, command.idempotency.is_some())
                 }
-                QueueAction::Subscribe(new) => Growth::New(ROW_BYTES + content_bytes(new)),
+                QueueAction::Subscribe(new) | QueueAction::SubscribePaused(new) => {
+                    Growth::New(ROW_BYTES + content_bytes(new))
+                }
                 // Refusing it would keep the failed jobs in memory.
                 QueueAction::KeepDeadJobs
+                | QueueAction::DeleteOrphan
                 | QueueAction::Delete { .. }
                 | QueueAction::StartRedrive(..)
                 | QueueAction::StartDeadLetterRedrive(..)

@@ -70,6 +70,7 @@ impl CatalogMachine {
     pub(super) fn run_admin_action(&mut self, action: AdminAction) -> AdminResult {
         let (id, action) = match action {
             AdminAction::Create(new) => return self.create_message_queue(new),
+            AdminAction::KeepFailedCopies(topic) => return self.keep_failed_copies(&topic),
             AdminAction::Change(id, action) => (id, action),
         };
         let queue = Queue::clone(self.messages().queue(id).ok_or(AdminError::QueueNotFound)?);
@@ -81,9 +82,11 @@ impl CatalogMachine {
                 self.start_redrive(queue, &new, estimate, Some(on_expired))
             }
             QueueAction::KeepDeadJobs => self.keep_dead_jobs(queue),
+            QueueAction::DeleteOrphan => self.delete_orphan(&queue),
             QueueAction::CancelRedrive(redrive) => self.stop_redrive(queue, redrive, None),
             QueueAction::FinishRedrive(redrive, counts) => self.finish_redrive(queue, redrive, counts),
-            QueueAction::Subscribe(config) => self.add_webhook(queue, config),
+            QueueAction::Subscribe(config) => self.add_webhook(queue, config, false),
+            QueueAction::SubscribePaused(config) => self.add_webhook(queue, config, true),
             QueueAction::PauseSubscription(subscription, paused) => {
                 let old = self.messages().subscription(id, subscription)?.clone();
                 Ok(self.put_webhook(queue, Subscription { paused, ..old }))
@@ -97,7 +100,7 @@ impl CatalogMachine {
         }
     }
 
-    fn add_webhook(&mut self, queue: Queue, config: NewSubscription) -> AdminResult {
+    fn add_webhook(&mut self, queue: Queue, config: NewSubscription, paused: bool) -> AdminResult {
         if self.messages().subscriptions(queue.queue_id()).count() >= SUBSCRIPTIONS_MAX {
             return Err(AdminError::SubscriptionsFull);
         }
@@ -105,7 +108,7 @@ impl CatalogMachine {
             id: self.next_resource_id(),
             queue: queue.id,
             config,
-            paused: false,
+            paused,
             created: self.stamps().wall,
         };
         Ok(self.put_webhook(queue, subscription))

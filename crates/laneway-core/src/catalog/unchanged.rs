@@ -61,7 +61,7 @@ impl CatalogMachine {
                 return (subscription.paused == *paused)
                     .then(|| AdminReply::Subscription(Box::new(subscription.clone())));
             }
-            AdminAction::Change(..) => return None,
+            AdminAction::Change(..) | AdminAction::KeepFailedCopies(_) => return None,
         };
         (catalog.patched(queue, base, patch).ok()? == queue.settings).then(|| AdminReply::Queue {
             queue: Arc::clone(queue),

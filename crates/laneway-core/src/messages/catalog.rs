@@ -76,6 +76,20 @@ pub struct AdminCommand {
 pub enum AdminAction {
     Create(NewQueue),
     Change(QueueId, QueueAction),
+    /// Returns the queue for a topic's undeliverable copies, and creates it if needed. Needs feature level 10.
+    #[doc(hidden)]
+    KeepFailedCopies(TopicSource),
+}
+
+/// A topic, as the source of an implicit dead-letter queue.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicSource {
+    pub project: String,
+    pub name: String,
+    /// Of its entry in the registry's table of topics.
+    pub key: u128,
+    pub queue_type: QueueType,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +113,13 @@ pub enum QueueAction {
     /// level 9.
     #[doc(hidden)]
     KeepDeadJobs,
+    /// Like `Subscribe`, but the webhook starts paused. Needs feature level 10.
+    #[doc(hidden)]
+    SubscribePaused(NewSubscription),
+    /// Deletes an implicit dead-letter queue that the proposer has found empty, unless something uses it by
+    /// now. Needs feature level 10.
+    #[doc(hidden)]
+    DeleteOrphan,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

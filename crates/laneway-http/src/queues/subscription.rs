@@ -27,7 +27,8 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
     };
     let (node, policy) = (&call.gateway.node, &call.gateway.config.webhook_addresses);
     let headers = SecretHeaders::check(node, body.headers.unwrap_or_default()).await?;
-    let created = subscribe_with_headers(node, policy, &queue, new, headers, call.idempotency_key()?).await?;
+    let (paused, key) = (body.paused == Some(true), call.idempotency_key()?);
+    let created = subscribe_with_headers(node, policy, &queue, new, headers, paused, key).await?;
     let details = to_wire(&call, created, Some(DeliveryStatus::default()));
     Ok(json::response(StatusCode::CREATED, &details))
 }

@@ -39,7 +39,10 @@ pub(super) async fn create(call: &Call, mut params: Params) -> Result<Value> {
     )?;
 
     let origin = call.origin();
-    let edit = |settings: &mut SubscriptionSettings| drop(edit_subscription(settings, &given));
+    let edit = |settings: &mut SubscriptionSettings| {
+        drop(edit_subscription(settings, &given));
+        settings.set_drops_failed_copies(true);
+    };
     let subscribed = topics.subscribe(&topic, endpoint, Some(&origin), edit).await;
     let (subscription, is_new) =
         subscribed.map_err(|error| Error::from(error).limit_as(Code::SubscriptionLimitExceeded))?;

@@ -148,7 +148,7 @@ fn check_change(
         .map_err(ApiError::bad_request)
 }
 
-/// SNS accepts a queue that does not exist. Here a mistyped name must not drop every copy.
+/// SNS accepts a queue that does not exist. Here a mistyped name must not make every copy undeliverable.
 async fn require_queue(call: &Call, field: &str, name: Option<String>) -> Result<(), ApiError> {
     let Some(name) = name else { return Ok(()) };
     let mut problem = format!("{field} {} is not the name of a message queue", quoted(&name));
@@ -219,6 +219,7 @@ fn to_wire(call: &Call, subscription: Subscription, status: SubscriptionStatus) 
     }
     let settings = subscription.settings;
     shown.raw = settings.raw;
+    shown.drops_failed_copies = settings.drops_failed_copies();
     shown.sns_attributes = sns::settings::of_subscription(&settings);
     shown.filter = filter_of(&settings);
     if settings.filters_body {

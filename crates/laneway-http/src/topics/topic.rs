@@ -38,7 +38,7 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
     } else {
         StatusCode::OK
     };
-    Ok(json::response(status, &to_wire(details)))
+    Ok(json::response(status, &to_wire(&call, details)))
 }
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -48,7 +48,11 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         .list_topics(caller.project(), &call.page()?, |name| caller.can_access(name))
         .await?;
     let mut response = wire::TopicPage::default();
-    response.topics = page.items.into_iter().map(to_wire).collect();
+    response.topics = page
+        .items
+        .into_iter()
+        .map(|details| to_wire(&call, details))
+        .collect();
     response.next_cursor = page.next_cursor;
     Ok(json::response(StatusCode::OK, &response))
 }
@@ -56,7 +60,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, topic) = read(gateway, request, &[]).await?;
     let details = call.gateway.topics()?.topic(&topic).await?;
-    Ok(json::response(StatusCode::OK, &to_wire(details)))
+    Ok(json::response(StatusCode::OK, &to_wire(&call, details)))
 }
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -67,7 +71,7 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
         .gateway
         .topics()?
         .update_topic(&topic, |settings| edit(settings, &body));
-    Ok(json::response(StatusCode::OK, &to_wire(update.await?)))
+    Ok(json::response(StatusCode::OK, &to_wire(&call, update.await?)))
 }
 
 pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -190,6 +194,7 @@ fn from_wire(message: wire::PublishMessage) -> Result<Publish, Error> {
 }
 
 fn to_wire(
+    call: &Call,
     TopicDetails {
         topic,
         confirmed,
@@ -197,7 +202,10 @@ fn to_wire(
     }: TopicDetails,
 ) -> wire::Topic {
     let kind = kind_of(topic.is_fifo());
+    let topics = call.gateway.topics().ok();
+    let failed_copies_queue = topics.and_then(|topics| topics.failed_copies_queue(&topic.to_ref()));
     let mut shown = wire::Topic::new(topic.name, kind, stamp::millis(topic.created));
+    shown.failed_copies_queue = failed_copies_queue;
     shown.max_message_bytes = topic.settings.message_limit();
     shown.content_based_deduplication = topic.settings.content_based_dedup;
     if topic.settings.dedup_per_group {

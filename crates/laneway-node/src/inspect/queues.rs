@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
+use laneway_core::internal::controls::Setting;
 use serde::{Deserialize, Serialize};
 
 use super::timeline::{Counter, Depth, Point, Readings};
@@ -300,7 +301,9 @@ fn lane_depth(queue: QueueId, backlogs: &Backlogs) -> Depth {
 }
 
 fn message_figures(member: &Member, (counts, unsettled): (QueueCounts, Option<Unsettled>)) -> Figures {
-    if member.kind == Kind::Realm && member.is_dead_letter_queue {
+    // No other queue reports these messages as its dead letters.
+    let is_of_topic = (member.row.as_ref()).is_some_and(|row| row.get(Setting::FAILED_COPIES_OF).is_some());
+    if is_of_topic || member.kind == Kind::Realm && member.is_dead_letter_queue {
         return Figures {
             depth: Depth {
                 dead_letters: counts.visible,

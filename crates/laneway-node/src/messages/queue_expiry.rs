@@ -35,6 +35,9 @@ const STEP_MAX: Duration = Duration::from_secs(2);
 /// Keeps a round short, so that no deletion rests on old responses.
 const DELETIONS_PER_ROUND_MAX: usize = 64;
 
+/// How often the catalog's leader looks for implicit dead-letter queues that it can delete.
+const ORPHAN_INTERVAL: Duration = Duration::from_secs(30);
+
 /// The receives that this node has served, for the queues that expire.
 #[derive(Debug)]
 pub(super) struct Usage {
@@ -93,6 +96,7 @@ pub(super) struct Countdowns {
     queues: BTreeMap<QueueId, (Arc<Queue>, Duration)>,
     /// When the last round began in which every node responded.
     counted: Option<Instant>,
+    orphans_checked: Option<Instant>,
 }
 
 impl Countdowns {
@@ -135,6 +139,14 @@ impl Messages {
         access: &Access,
         countdowns: &mut Countdowns,
     ) -> Result<Next, RequestError> {
+        if countdowns
+            .orphans_checked
+            .is_none_or(|at| at.elapsed() >= ORPHAN_INTERVAL)
+        {
+            let deleted = Box::pin(self.delete_orphans(|_| true)).await;
+            countdowns.orphans_checked = Some(Instant::now());
+            deleted.map_err(request_error)?;
+        }
         let version = Some(self.replicas.catalog.version());
         if countdowns.version != version {
             self.catalog(|catalog| countdowns.follow(catalog.queues()));
@@ -154,11 +166,7 @@ impl Messages {
         countdowns.counted = Some(now);
         countdowns.count(elapsed, responses);
         let error = self.delete_expired(access, countdowns).await.err();
-        Ok(Next::after(INTERVAL).despite(error.map(|error| RequestError {
-            class: error.code.class(),
-            code: error.code.as_str(),
-            message: error.message,
-        })))
+        Ok(Next::after(INTERVAL).despite(error.map(request_error)))
     }
 
     fn used_queues(&self, ListUsedQueues(within): ListUsedQueues) -> UsedQueues {
@@ -226,6 +234,14 @@ impl Messages {
         tracing::info!(project = %queue.project, queue = %queue.name, "deleted a queue that has expired");
         let unused = expires_after(queue).unwrap_or_default();
         Ok(access.record_expiry(&queue.project, &queue.name, unused).await?)
+    }
+}
+
+fn request_error(error: Error) -> RequestError {
+    RequestError {
+        class: error.code.class(),
+        code: error.code.as_str(),
+        message: error.message,
     }
 }
 

@@ -55,10 +55,34 @@ impl Messages {
         {
             new.settings.set_flag(Flag::SharedTenantSlots, true);
         }
+        self.keep_pause_and_encryption(&mut new).await?;
         match self.administer(idempotency, AdminAction::Create(new)).await? {
             AdminReply::Queue { queue, created } => Ok((queue, created)),
             other => Err(unexpected(&other).into()),
         }
+    }
+
+    /// Creating an implicit dead-letter queue takes it over and replaces its settings. These two stay unless
+    /// the request names them.
+    async fn keep_pause_and_encryption(&self, new: &mut NewQueue) -> Result<(), Error> {
+        let name = QueueRef {
+            project: new.project.clone(),
+            key: QueueKey::Name(new.name.clone()),
+        };
+        let implicit = || {
+            self.local_queue(&name)
+                .filter(|queue| queue.has(Flag::KeepsDeadJobs))
+        };
+        if implicit().is_some() {
+            self.router.catalog_up_to_date().await?;
+        }
+        if let Some(queue) = implicit() {
+            new.settings.paused.get_or_insert(queue.settings.paused);
+            if new.settings.flag(Flag::Encrypted).is_none() {
+                new.settings.set_flag(Flag::Encrypted, queue.is_encrypted());
+            }
+        }
+        Ok(())
     }
 
     /// Returns once every partition has the new settings.
@@ -71,9 +95,16 @@ impl Messages {
     }
 
     /// Deletes a queue and its messages. Without `force`, a queue that others move messages into is
-    /// `QueueInUse`.
+    /// `QueueInUse`. Its implicit dead-letter queue goes with it, if that is empty.
     pub async fn delete_queue(&self, queue: &QueueRef, force: bool) -> Result<(), Error> {
-        self.change(queue, QueueAction::Delete { force }).await.map(drop)
+        let queue = self.queue(queue).await?;
+        let delete = AdminAction::Change(queue.queue_id(), QueueAction::Delete { force });
+        self.administer(None, delete).await?;
+        if let Some(target) = queue.settings.dead_letter.as_ref().map(|policy| policy.queue) {
+            // The deletion stands if this fails, and the catalog's leader tries again.
+            drop(Box::pin(self.delete_orphans(|other| other.id == target)).await);
+        }
+        Ok(())
     }
 
     /// Lists the project's queues that pass the filter, by name.
@@ -178,7 +209,7 @@ impl Messages {
         Box::pin(async move {
             let _reserved = Box::pin(self.quotas.admit_change(&action)).await?;
             let deleted = match &action {
-                AdminAction::Change(id, QueueAction::Delete { .. }) => Some(*id),
+                AdminAction::Change(id, QueueAction::Delete { .. } | QueueAction::DeleteOrphan) => Some(*id),
                 _ => None,
             };
             let command = CatalogCommand::Messages(Box::new(AdminCommand { idempotency, action }));

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use laneway_core::ids::PartitionId;
 use laneway_core::messages::{AdminAction, AdminReply, QueueAction};
+use laneway_raft::FeatureLevel;
 
 use super::idempotency::{hash64, idempotency};
 use super::{
@@ -26,6 +27,18 @@ impl Messages {
         new: NewSubscription,
         key: Option<&str>,
     ) -> Result<Subscription, Error> {
+        self.create_subscription_with(queue, new, false, key).await
+    }
+
+    /// Like [`Self::create_subscription`]. A `paused` one delivers nothing until it is resumed.
+    #[doc(hidden)]
+    pub async fn create_subscription_with(
+        &self,
+        queue: &QueueRef,
+        new: NewSubscription,
+        paused: bool,
+        key: Option<&str>,
+    ) -> Result<Subscription, Error> {
         validate::text("url", Some(&new.url), 2_048)?;
         validate::range("maxInFlight", new.in_flight_max, 1..=1_000)?;
         validate::range("timeout", new.timeout_seconds, 1..=900)?;
@@ -39,12 +52,18 @@ impl Messages {
             ("subscribe", queue),
             &(&new.url, new.in_flight_max, new.timeout_seconds, digest),
         )?;
+        let action = if paused {
+            let what = "creating a paused subscription";
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_10, what)
+                .await?;
+            QueueAction::SubscribePaused(new)
+        } else {
+            QueueAction::Subscribe(new)
+        };
         subscription_of(
-            self.administer(
-                idempotency,
-                AdminAction::Change(queue, QueueAction::Subscribe(new)),
-            )
-            .await?,
+            self.administer(idempotency, AdminAction::Change(queue, action))
+                .await?,
         )
     }
 

@@ -151,14 +151,14 @@ impl Quotas {
                 };
                 self.admit_one(&new.project, Quota::Queues, exists).await
             }
-            AdminAction::Change(queue, QueueAction::Subscribe(_)) => {
+            AdminAction::Change(queue, QueueAction::Subscribe(_) | QueueAction::SubscribePaused(_)) => {
                 let Some(queue) = catalog().messages().queue(*queue).cloned() else {
                     return Ok(None);
                 };
                 self.admit_one(&queue.project, Quota::Subscriptions, || false)
                     .await
             }
-            AdminAction::Change(..) => Ok(None),
+            AdminAction::Change(..) | AdminAction::KeepFailedCopies(_) => Ok(None),
         }
     }
 

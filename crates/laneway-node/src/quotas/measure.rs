@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use laneway_core::catalog::CatalogMachine;
 use laneway_core::ids::{LaneId, PartitionId, QueueId, SLOTS, Slot};
-use laneway_core::internal::controls::{Flag, SlotKey};
+use laneway_core::internal::controls::SlotKey;
 use laneway_core::internal::state::value_lane;
 use laneway_core::messages::LaneName;
 use laneway_core::registry::tables;
@@ -32,12 +32,12 @@ const STEP_SLOTS: u16 = 64;
 pub(super) const KEY_RATE_BYTES: u64 = 128;
 
 /// Lane queues that were only popped from hold nothing, and do not count. Nor does the queue that the broker
-/// has made for another's failed jobs, while that one exists.
+/// has made for the dead letters of a queue or topic, while that exists.
 pub(super) fn queue_count(catalog: &CatalogMachine, project: &str) -> u64 {
     let messages = catalog.messages();
     let unasked = messages
         .queues_after(project, "")
-        .filter(|queue| queue.has(Flag::KeepsDeadJobs) && messages.sources(queue).next().is_some());
+        .filter(|queue| catalog.is_implicit_with_source(queue));
     (queue_ids(catalog, project).count() - unasked.count()) as u64
 }
 

@@ -57,7 +57,7 @@ impl Deferrable {
                 queue.get(Setting::EXPIRES_AFTER)?;
                 queues.sources(queue).next().is_none().then_some(Self::Deletion)
             }
-            AdminAction::Change(..) => None,
+            AdminAction::Change(..) | AdminAction::KeepFailedCopies(_) => None,
         }
     }
 }

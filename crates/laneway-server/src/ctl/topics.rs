@@ -132,7 +132,7 @@ pub(super) struct Delivery {
     /// Name of the queue that gets undeliverable messages.
     #[arg(long, value_name = "QUEUE")]
     dlq: Option<String>,
-    /// Drop undeliverable messages.
+    /// Remove the --dlq. Undeliverable messages then go to the topic's own queue, TOPIC-dead.
     #[arg(long, conflicts_with = "dlq")]
     no_dlq: bool,
     /// URL: attempts after the first; 3 by default.
@@ -286,7 +286,14 @@ fn filter(text: &str) -> serde_json::Result<Filter> {
 }
 
 fn topics(all: &[Topic]) -> String {
-    let mut table = Table::new(["TOPIC", "TYPE", "SUBSCRIPTIONS", "MAX MESSAGE BYTES", "TAGS"]);
+    let mut table = Table::new([
+        "TOPIC",
+        "TYPE",
+        "SUBSCRIPTIONS",
+        "MAX MESSAGE BYTES",
+        "TAGS",
+        "FAILED COPIES IN",
+    ]);
     for topic in all {
         let tags: Vec<_> = topic
             .tags
@@ -299,6 +306,7 @@ fn topics(all: &[Topic]) -> String {
             topic.subscriptions.to_string(),
             topic.max_message_bytes.to_string(),
             tags.join(","),
+            topic.failed_copies_queue.clone().unwrap_or_default(),
         ]);
     }
     table.to_string()

@@ -345,8 +345,61 @@ async fn secrets_are_read_only_when_needed_and_never_shown() {
     assert_eq!(settings, json!([60, true, true, ["authorization"]]));
 }
 
+/// Applies `file` with `ctl`, whose output must contain `expected`.
+fn apply(http: &Http, dir: &Path, file: &str, expected: &str) {
+    let path = dir.join("changed");
+    std::fs::write(&path, file).unwrap();
+    crate::http::ctl(http, &format!("apply -f {}", path.display()), 0, expected);
+}
+
+#[tokio::test]
+async fn exported_file_neither_resumes_a_later_pause_nor_turns_encryption_off() {
+    let dir = temp_dir();
+    let file = "
+queues: [{name: q}]
+laneQueues: [{name: l}]
+schedules: [{name: s, queue: q, every: 30d, message: {body: tick}}]
+";
+    let mut node = dev(dir.path(), file, &[]);
+    let http = ready(&mut node).await;
+    let exported = String::from_utf8(http.ctl("export").output().unwrap().stdout).unwrap();
+    for line in [
+        "queue update q --pause --encryption true",
+        "queue update l --pause --encryption true",
+        "schedule pause s",
+    ] {
+        crate::http::ctl(&http, line, 0, "");
+    }
+    apply(&http, dir.path(), &exported, "no changes");
+    apply(
+        &http,
+        dir.path(),
+        &exported.replace("tick", "tock"),
+        "made 1 of 1",
+    );
+    assert_eq!(http.expect(200, "GET /v1/schedules/s").await["paused"], true);
+}
+
+#[tokio::test]
+async fn webhook_that_replaces_a_paused_one_never_delivers() {
+    let dir = temp_dir();
+    let file = |fields: &str| {
+        format!("queues: [{{name: q, subscriptions: [{{url: 'http://127.0.0.1:9/', {fields}}}]}}]")
+    };
+    let mut node = dev(dir.path(), &file("paused: true"), &[]);
+    let http = ready(&mut node).await;
+    crate::http::ctl(&http, "queue send q first", 0, "");
+    apply(&http, dir.path(), &file("timeout: 5"), "~ replace");
+    let created = r#"POST /v1/queues/q/subscriptions {"url":"http://127.0.0.1:9/b","paused":true}"#;
+    assert_eq!(http.expect(201, created).await["paused"], true);
+    let all = http.expect(200, "GET /v1/queues/q/subscriptions").await;
+    assert_eq!(all["subscriptions"][0]["paused"], true);
+    let waiting = http.expect(200, "GET /v1/queues/q/messages").await;
+    assert_eq!(waiting["messages"][0]["receiveCount"], 0);
+}
+
 /// Calls an action of SQS or SNS in the Query protocol, and returns the XML.
-async fn aws(http: &Http, action: &str, params: &[(&str, &str)]) -> String {
+pub(crate) async fn aws(http: &Http, action: &str, params: &[(&str, &str)]) -> String {
     let request = crate::http::client().post(&http.url);
     let response = request
         .form(&[&[("Action", action)], params].concat())

@@ -92,6 +92,8 @@ fn prune_keeps_the_queue_that_the_broker_made_for_failed_jobs() {
     // The `ctl` of 0.8 prunes it, which must not fail.
     ctl.ok("queue delete plain-dead --yes");
     fail_a_job(2);
+    // An empty one goes with its queue, before its own turn.
+    ctl.ok("queue purge plain-dead --yes");
     let output = ctl.run(0, "apply -f - --prune --yes", "queues: [{name: other}]");
     assert!(output.ends_with("made 3 of 3 change(s)\n"), "{output}");
 }

@@ -475,3 +475,30 @@ fn dead_letter_redrives_are_golden() {
         Ok(forms)
     );
 }
+
+#[test]
+fn paused_subscription_is_golden() {
+    let action = QueueAction::SubscribePaused(NewSubscription {
+        url: "https://example.com/".into(),
+        in_flight_max: 2,
+        timeout_seconds: 3,
+        sealed_secret: None,
+    });
+    let stored = golden("subscribe-paused-1.bin", &codec::encode(&action));
+    assert_eq!(codec::decode::<QueueAction>(&stored).unwrap(), action);
+}
+
+#[test]
+fn actions_on_implicit_dead_letter_queues_are_golden() {
+    let actions = [
+        AdminAction::KeepFailedCopies(TopicSource {
+            project: "shop".into(),
+            name: "orders.fifo".into(),
+            key: 7 << 100,
+            queue_type: QueueType::Fifo,
+        }),
+        AdminAction::Change(QueueId(3), QueueAction::DeleteOrphan),
+    ];
+    let stored = golden("implicit-queues-1.bin", &codec::encode(&actions));
+    assert_eq!(codec::decode::<[AdminAction; 2]>(&stored).unwrap(), actions);
+}

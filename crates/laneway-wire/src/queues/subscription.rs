@@ -57,6 +57,10 @@ pub struct SubscriptionSpec {
     /// are stored encrypted and are never returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers: Option<BTreeMap<String, String>>,
+    /// Whether it starts paused. Default false. True needs feature level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub paused: Option<bool>,
 }
 
 impl SubscriptionSpec {

@@ -209,3 +209,46 @@ fn expiry_policy_lasts_as_long_as_its_redrive() {
     driver.change("c", QueueAction::Delete { force: true }).unwrap();
     assert_eq!(driver.0.messages().on_expired(queue), None);
 }
+
+#[test]
+fn only_an_implicit_queue_without_a_source_is_deleted_as_an_orphan() {
+    let mut driver = Driver::new();
+    driver.change("c", QueueAction::KeepDeadJobs).unwrap();
+    for name in ["c-dead", "fifo"] {
+        let refused = driver.change(name, QueueAction::DeleteOrphan);
+        assert_eq!(refused, Err(AdminError::QueueInUse(name.into())));
+    }
+    driver.change("c", QueueAction::Delete { force: true }).unwrap();
+    let deleted = driver.change("c-dead", QueueAction::DeleteOrphan);
+    assert_eq!(deleted, Ok(AdminReply::Deleted));
+}
+
+#[test]
+fn each_topic_gets_one_queue_for_failed_copies_that_it_shares_with_nothing() {
+    let mut driver = Driver::new();
+    driver.change("c", QueueAction::KeepDeadJobs).unwrap();
+    let mut keep = |name: &str, key| {
+        let topic = TopicSource {
+            project: String::new(),
+            name: name.into(),
+            key,
+            queue_type: QueueType::Standard,
+        };
+        match driver.apply(None, AdminAction::KeepFailedCopies(topic)) {
+            Ok(AdminReply::Queue { queue, .. }) => queue.name.clone(),
+            other => panic!("{other:?}"),
+        }
+    };
+    let long = "x".repeat(200);
+    for _ in 0..2 {
+        assert_eq!(keep("t", 1), "t-dead");
+        assert_eq!(keep("c", 2), "c-dead-2");
+        assert_eq!(keep(&long, 3), format!("{}-dead-2", &long[..73]));
+        assert_eq!(keep(&format!("{long}y"), 4), format!("{}-dead-3", &long[..73]));
+    }
+    driver.create(named("t")).unwrap();
+    let Ok(AdminReply::Queue { queue, .. }) = driver.change("t", QueueAction::KeepDeadJobs) else {
+        panic!("the queue exists");
+    };
+    assert_ne!(queue.settings.dead_letter.as_ref().unwrap().queue_name, "t-dead");
+}

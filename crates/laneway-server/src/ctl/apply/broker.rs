@@ -7,6 +7,7 @@ use anyhow::{Result, anyhow, ensure};
 use laneway_client::wire::queues::QueueInfo;
 use laneway_client::wire::{ConfigureRequest, QueueOptionsPatch, QueueRow};
 use laneway_client::{Client, ClientError};
+use laneway_node::FeatureLevel;
 use laneway_node::messages::DEFAULT_PROJECT;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -19,10 +20,10 @@ use super::secrets::HIDDEN;
 
 /// The fields of responses that are not settings.
 #[rustfmt::skip]
-const READ_ONLY: [&str; 16] = [
+const READ_ONLY: [&str; 18] = [
     "id", "createdAt", "updatedAt", "approximate", "jobs", "queueId", "signed", "subscriptions",
     "topic", "backlog", "lastError", "lastErrorAt", "lastRunAt", "lastManualRunAt", "nextRuns",
-    "failedJobsQueue",
+    "failedJobsQueue", "failedCopiesQueue", "dropsFailedCopies",
 ];
 
 #[derive(Default)]
@@ -30,8 +31,8 @@ pub(super) struct Live {
     pub(super) resources: BTreeMap<Key, Resource>,
     /// Further subscriptions to the same URL, which a file cannot have.
     pub(super) duplicates: Vec<(Key, Resource)>,
-    /// Each queue that the broker made for failed jobs, after the queue whose jobs they are.
-    pub(super) failed_jobs_queues: Vec<(Key, Key)>,
+    /// Each dead-letter queue that the broker made, after the queue or topic that it serves.
+    pub(super) implicit_queues: Vec<(Key, Key)>,
     /// Lane queues and groups that a file cannot name.
     pub(super) left_out: BTreeSet<String>,
     /// The names of message queues by their ids.
@@ -73,7 +74,7 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
         live.add(Kind::Queue, "", fields, messages)?;
         if let Some(dead) = &queue.failed_jobs_queue {
             let pair = [&queue.name, dead].map(|name| Key::top_level(Kind::Queue, name));
-            live.failed_jobs_queues.push(pair.into());
+            live.implicit_queues.push(pair.into());
         }
         if needs_webhooks && has(Kind::Queue, &queue.name) {
             live.add_webhooks(client, &queue.name).await?;
@@ -95,6 +96,11 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
     if needs(Kind::Topic) {
         for topic in client.topics().await? {
             live.add(Kind::Topic, "", fields_of(&topic), None)?;
+            if let Some(dead) = &topic.failed_copies_queue {
+                let source = Key::top_level(Kind::Topic, &topic.name);
+                live.implicit_queues
+                    .push((source, Key::top_level(Kind::Queue, dead)));
+            }
             if topic.subscriptions > 0 && has(Kind::Topic, &topic.name) {
                 let subscriptions = unless_deleted(client.topic(&topic.name).subscriptions().await)?;
                 for one in subscriptions.unwrap_or_default() {
@@ -274,7 +280,8 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
         *target = by_name(target);
     }
     match (kind, change.action) {
-        (Kind::Queue, Action::Delete) => client.message_queue(id).delete().await?,
+        // An empty implicit dead-letter queue has gone with its source.
+        (Kind::Queue, Action::Delete) => drop(unless_deleted(client.message_queue(id).delete().await)?),
         (Kind::Queue, _) => write_queue(client, change, fields).await?,
         (Kind::LaneQueue, Action::Delete) => drop(client.delete_queue(name).await?),
         (Kind::LaneQueue, _) => {
@@ -300,10 +307,7 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
                 queue.pause_subscription(id, paused).await?;
             } else if action != Action::Delete {
                 // The old webhook stays if the broker rejects the new one.
-                let created = queue.subscribe_with(&request(fields)?).await?;
-                if paused {
-                    queue.pause_subscription(&created.subscription.id, true).await?;
-                }
+                create_webhook(client, parent, fields, paused).await?;
             }
             if matches!(action, Action::Replace | Action::Delete) {
                 queue.unsubscribe(id).await?;
@@ -328,6 +332,25 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
             fields.remove("name");
             client.put_schedule(name, &request(fields)?).await?;
         }
+    }
+    Ok(())
+}
+
+async fn create_webhook(client: &Client, queue: &str, mut fields: Fields, paused: bool) -> Result<()> {
+    // Below this level a webhook delivers from its creation until it is paused.
+    let level = FeatureLevel::RELEASE_0_10.0;
+    if paused
+        && !client
+            .features()
+            .await
+            .is_ok_and(|features| features.level < level)
+    {
+        fields.insert("paused".to_owned(), true.into());
+    }
+    let queue = client.message_queue(&by_name(queue));
+    let created = queue.subscribe_with(&request(fields)?).await?.subscription;
+    if paused && !created.paused {
+        queue.pause_subscription(&created.id, true).await?;
     }
     Ok(())
 }

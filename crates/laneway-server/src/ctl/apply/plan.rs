@@ -118,9 +118,9 @@ pub(super) fn plan(
     Ok(changes)
 }
 
-/// A queue that the broker made for failed jobs stays as long as their own queue does.
+/// A dead-letter queue that the broker made stays as long as its queue or topic does.
 fn stays(key: &Key, outcome: &Outcome, live: &Live) -> bool {
-    let mut pairs = live.failed_jobs_queues.iter();
+    let mut pairs = live.implicit_queues.iter();
     outcome.contains_key(key) || pairs.any(|(source, dead)| dead == key && outcome.contains_key(source))
 }
 

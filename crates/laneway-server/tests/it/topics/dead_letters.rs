@@ -2,12 +2,14 @@
 
 use std::net::TcpListener;
 
+use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
 use super::delivery::{answer, numbered};
 use super::lanes::{create_lane_queue, pop};
 use super::{Cluster, column};
 use crate::broker::occurrences;
+use crate::ctl_apply::aws;
 use crate::http::{Http, items};
 
 /// Waits until the queue holds exactly `count` dead letters.
@@ -147,4 +149,120 @@ async fn edited_dead_letter_is_posted_to_its_url_with_the_first_id() {
         request.contains(results[0]["messageId"].as_str().unwrap()),
         "{request}"
     );
+}
+
+const DROPPED: &str = r#"laneway_topic_failed_total{result="dropped"}"#;
+
+#[tokio::test]
+async fn copy_without_a_dead_letter_queue_is_kept_shown_and_replayed() {
+    let cluster = Cluster::start(1).await;
+    cluster.create_topic("t", &["ok", "gone"]).await;
+    let admin = &cluster.admin;
+    for queue in ["ok", "gone"] {
+        cluster.subscribe("t", json!({"queue": queue, "raw": true})).await;
+    }
+    admin.expect(204, "DELETE /v1/queues/gone").await;
+    admin
+        .expect(200, r#"PATCH /v1/quotas/default {"queues":1}"#)
+        .await;
+    cluster.publish("t", json!([{"body": "a"}])).await;
+    cluster.receive("ok", 1).await;
+
+    let topic = admin.until(200, "failedCopiesQueue", "GET /v1/topics/t").await;
+    assert_eq!(topic["failedCopiesQueue"], "t-dead");
+    letters(admin, "t-dead", 1).await;
+    let overview = admin.until(200, "t-dead", "GET /v1/overview").await;
+    assert_eq!(overview["attention"]["queues"][0]["deadLetters"], 1, "{overview}");
+    admin.run_ctl("dlq list", 0, "queue gone: ").await;
+    admin.run_ctl("topic list", 0, "t-dead").await;
+    let page = admin.page("/console/views/topic?topic=t").await;
+    assert!(
+        page.contains(">t-dead</a>") && !page.contains("dropped"),
+        "{page}"
+    );
+    let file = cluster.dir().join("file.yaml");
+    std::fs::write(&file, "{queues: [{name: ok}], topics: [{name: t}]}").unwrap();
+    let prune = format!("apply -f {} --prune --dry-run", file.display());
+    let plan = admin.run_ctl(&prune, 0, "would make 2 change(s)").await;
+    assert!(!plan.contains("t-dead"), "{plan}");
+
+    // The implicit queue has not used up the quota.
+    admin
+        .expect(200, r#"PATCH /v1/quotas/default {"queues":2}"#)
+        .await;
+    admin.until(201, "", r#"POST /v1/queues {"name":"gone"}"#).await;
+    admin.run_ctl("dlq retry --all --queue t-dead --yes", 0, "").await;
+    assert_eq!(column(&cluster.receive("gone", 1).await, "body"), ["a"]);
+    cluster.await_total("laneway_topic_delivered_total", 2).await;
+    cluster.await_total(DROPPED, 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn topic_keeps_what_a_dead_letter_queue_rejects_until_both_are_no_longer_needed() {
+    let cluster = Cluster::simulate(3).await;
+    cluster.create_topic("t.fifo", &["q.fifo", "dead.fifo"]).await;
+    let (admin, kept) = (&cluster.admin, "t.fifo-dead");
+    let spec = json!({"queue": "q.fifo", "raw": true, "deadLetterQueue": "dead.fifo"});
+    cluster.subscribe("t.fifo", spec).await;
+    for queue in ["q.fifo", "dead.fifo"] {
+        admin.expect(204, &format!("DELETE /v1/queues/{queue}")).await;
+    }
+    // The next failed copy creates the queue again.
+    for numbers in [0..4, 4..8] {
+        admin.send(&format!("DELETE /v1/queues/{kept}")).await;
+        cluster.publish("t.fifo", numbered(numbers)).await;
+        admin.until(200, kept, "GET /v1/topics/t.fifo").await;
+        letters(admin, kept, 4).await;
+    }
+    admin
+        .expect(201, r#"POST /v1/queues {"name":"q.fifo","type":"fifo"}"#)
+        .await;
+    admin
+        .expect(201, &format!("POST /v1/queues/{kept}/redrives {{}}"))
+        .await;
+    assert_eq!(
+        column(&cluster.receive("q.fifo", 4).await, "body"),
+        ["4", "5", "6", "7"]
+    );
+
+    tokio::time::sleep(std::time::Duration::from_secs(90)).await;
+    admin.expect(200, &format!("GET /v1/queues/{kept}")).await;
+    admin.expect(204, "DELETE /v1/topics/t.fifo").await;
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    admin.until(404, "", &format!("GET /v1/queues/{kept}")).await;
+}
+
+#[tokio::test]
+async fn subscription_made_through_sns_drops_an_undeliverable_copy() {
+    let ctl = crate::ctl_lanes::Ctl::start();
+    let http = &Http::new(&ctl.broker.url, "");
+    ctl.ok("topic create t");
+    ctl.ok("queue create q");
+    let params = [
+        ("TopicArn", "arn:aws:sns:us-east-1:000000000000:t"),
+        ("Protocol", "sqs"),
+        ("Endpoint", "arn:aws:sqs:us-east-1:000000000000:q"),
+    ];
+    aws(http, "Subscribe", &params).await;
+    // Subscribing again by the other protocol finds it, and does not change its rule.
+    let again = http
+        .expect(200, r#"POST /v1/topics/t/subscriptions {"queue":"q"}"#)
+        .await;
+    assert_eq!(again["dropsFailedCopies"], true);
+    assert_eq!(ctl.run(0, "apply -f -", &ctl.ok("export")), "no changes\n");
+    http.expect(204, "DELETE /v1/queues/q").await;
+    ctl.ok("topic publish t lost");
+    crate::broker::until(async || http.metric("prometheus", &format!("{DROPPED} ")).await == Some(1)).await;
+    http.expect(404, "GET /v1/queues/t-dead").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn below_level_10_no_queue_is_created_for_an_undeliverable_copy() {
+    let cluster = Cluster::simulate_at(1, FeatureLevel::RELEASE_0_9).await;
+    cluster.create_topic("t", &["q"]).await;
+    cluster.subscribe("t", json!({"queue": "q"})).await;
+    cluster.admin.expect(204, "DELETE /v1/queues/q").await;
+    cluster.publish("t", json!([{"body": "a"}])).await;
+    cluster.await_total(DROPPED, 1).await;
+    cluster.admin.expect(404, "GET /v1/queues/t-dead").await;
 }

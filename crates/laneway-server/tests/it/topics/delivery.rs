@@ -182,7 +182,7 @@ async fn full_fifo_queue_delays_no_other_and_catches_up_in_order_after_a_crash()
 }
 
 #[tokio::test]
-async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
+async fn copies_for_a_missing_queue_are_dead_lettered() {
     let cluster = Cluster::start(1).await;
     cluster
         .create_topic("t", &["q", "dead", "gone", "lost", "picky"])
@@ -205,10 +205,7 @@ async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
         assert_eq!(column(&cluster.receive(queue, 1).await, "body"), ["a"]);
     }
     cluster
-        .await_total(r#"laneway_topic_failed_total{result="dead_lettered"}"#, 1)
-        .await;
-    cluster
-        .await_total(r#"laneway_topic_failed_total{result="dropped"}"#, 1)
+        .await_total(r#"laneway_topic_failed_total{result="dead_lettered"}"#, 2)
         .await;
     cluster.await_total("laneway_topic_filtered_total", 1).await;
     cluster

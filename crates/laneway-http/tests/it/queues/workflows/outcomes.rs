@@ -122,6 +122,59 @@ async fn create_that_takes_over_a_queue_for_failed_jobs_keeps_its_retention_and_
     broker.post("/v1/queues", &with("4d")).await.expect(409);
 }
 
+/// Creates `q`, and fails a job there, which the broker keeps in `q-dead`.
+async fn fail_into_implicit_queue(broker: &Broker) {
+    create(broker, json!({"name": "q"})).await;
+    send(broker, "q", json!([named("a", 1)])).await;
+    let message = next(broker, "q").await;
+    finish(broker, "nack", &message, json!({})).await;
+    until_failed(broker, &message).await;
+}
+
+async fn discard_dead_job(broker: &Broker) {
+    let message = next(broker, "q-dead").await;
+    settle(broker, "q-dead/ack", json!([message["receipt"]])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn implicit_dead_letter_queue_is_deleted_once_it_is_empty_and_its_queue_is_gone() {
+    let broker = &Broker::start().await;
+    let status = async || broker.get("/v1/queues/q-dead").await.status;
+    fail_into_implicit_queue(broker).await;
+    discard_dead_job(broker).await;
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    assert_eq!(status().await, 200, "its queue exists");
+    call(broker, "DELETE /q", json!({})).await.expect(204);
+    assert_eq!(status().await, 404);
+
+    fail_into_implicit_queue(broker).await;
+    call(broker, "DELETE /q", json!({})).await.expect(204);
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    assert_eq!(status().await, 200, "it has a dead letter");
+    discard_dead_job(broker).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    broker
+        .until("/v1/queues", |page| page["queues"] == json!([]))
+        .await;
+
+    fail_into_implicit_queue(broker).await;
+    discard_dead_job(broker).await;
+    create(broker, json!({"name": "q-dead"})).await;
+    call(broker, "DELETE /q", json!({})).await.expect(204);
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    assert_eq!(status().await, 200, "a user has taken it over");
+}
+
+#[tokio::test(start_paused = true)]
+async fn create_that_takes_over_a_queue_for_failed_jobs_keeps_its_pause_and_encryption() {
+    let broker = &Broker::start_with_keys(&[laneway_node::EncryptionKey([7; 32])]).await;
+    fail_into_implicit_queue(broker).await;
+    let settings = json!({"paused": true, "encryptionEnabled": true});
+    call(broker, "PATCH /q-dead", settings).await.expect(200);
+    let own = create(broker, json!({"name": "q-dead"})).await;
+    assert_eq!([&own["paused"], &own["encryptionEnabled"]], [true, true]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn large_dead_letters_have_all_moved_when_the_request_returns() {
     let broker = &Broker::start().await;
