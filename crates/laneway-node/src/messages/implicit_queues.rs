@@ -53,6 +53,10 @@ impl Messages {
         if orphans.is_empty() || !self.router.has_level(FeatureLevel::RELEASE_0_10).await? {
             return Ok(());
         }
+        // A partition that still had an old policy could move a dead letter in after the count.
+        self.router
+            .taken_everywhere(self.replicas.catalog.version().0)
+            .await?;
         for (queue, counts) in orphans.iter().zip(self.counts(&orphans).await?) {
             if counts.visible + counts.in_flight + counts.delayed > 0 {
                 continue;
