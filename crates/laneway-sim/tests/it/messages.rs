@@ -2,6 +2,7 @@
 
 mod generator;
 mod jobs;
+mod kept_jobs;
 mod lists;
 mod parts;
 mod record_packs;
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::jobs::AppendError;
 use laneway_core::internal::workflows::WorkflowReply;
-use laneway_core::messages::{MessageReply, QueueType};
+use laneway_core::messages::{MessageCommand, MessageReply, QueueType};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};
 use laneway_rig::cases;
@@ -34,6 +35,7 @@ enum Scope {
     Workflows,
     Sleeps,
     Lists,
+    KeptJobs,
 }
 
 impl Scope {
@@ -103,6 +105,9 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
         let extra = match scope {
             Scope::Sleeps => generator.draw_sleep(),
             Scope::Lists => generator.draw_lists(),
+            // Most runs have old dead letters by then.
+            Scope::KeptJobs if u64::from(step) == seed % 4 * 60 => Some(MessageCommand::KeepJobs),
+            Scope::KeptJobs => generator.draw_edited_replay().or_else(|| generator.draw_lists()),
             _ => None,
         };
         let command = extra.unwrap_or_else(|| generator.next_command());
@@ -243,6 +248,11 @@ fn sleeping_jobs_match_the_model() {
         "purged a part",
     ];
     run(Scope::Sleeps, &wanted);
+}
+
+#[test]
+fn kept_jobs_match_the_model() {
+    run(Scope::KeptJobs, &["job DeadLettered", "job replayed", "append Ok(())"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use laneway_core::command::Block;
 use laneway_core::ids::{QueueId, Slot};
 use laneway_core::internal::controls::*;
-use laneway_core::internal::jobs::{EditedReplay, Recipient};
+use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::*;
 use laneway_core::time::WallTime;
 use rand::Rng;
@@ -16,7 +16,6 @@ impl Generator {
         let id = queue.queue_id();
         let operation = match self.rng.random_range(0..100) {
             0..6 if self.has_workflows => self.restore(id)?,
-            6..14 if self.has_workflows => self.replay_edited(id)?,
             0..45 => self.send_jobs(queue),
             45..65 => self.release_due(queue),
             65..73 => {
@@ -43,20 +42,6 @@ impl Generator {
             _ => ControlOp::ForgetSource(self.pick(&[0, 1])),
         };
         Some(Operation::Control(operation))
-    }
-
-    /// Some of the messages are no dead letters, and some go to another queue than their job's.
-    fn replay_edited(&mut self, holder: QueueId) -> Option<ControlOp> {
-        let receipt = self.any_message(holder)?;
-        let target = self.pick(&[self.queues[1], self.queues[1], self.queues[2]]);
-        let to = Some((target, Block::default()));
-        let at = self.rng.random_range(0..1 << 30);
-        Some(ControlOp::ReplayEdited(Box::new(EditedReplay {
-            transfer: Transfer { receipt, to },
-            key: self.moved_keys([receipt.position]).pop(),
-            arguments: Block { at, bytes: 9 },
-            is_truncated: self.rng.random(),
-        })))
     }
 
     pub(super) fn release_due(&mut self, queue: &Queue) -> ControlOp {
@@ -244,7 +229,7 @@ impl Generator {
         (slot.0 + self.pick(&[0, 0, 2])).into()
     }
 
-    fn moved_keys(&mut self, positions: impl IntoIterator<Item = Position>) -> Vec<MovedKey> {
+    pub(super) fn moved_keys(&mut self, positions: impl IntoIterator<Item = Position>) -> Vec<MovedKey> {
         let keys = positions.into_iter().filter_map(|from| {
             let (key, sent) = (
                 self.unique_key(from.lane.slot()),
