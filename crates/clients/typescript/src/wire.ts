@@ -847,6 +847,7 @@ export interface components {
       jobs: components['schemas']['Job'][];
       missingPartitions?: string[];
       nextCursor?: string | null;
+      unsearched?: number | null;
     };
     JobSleep: {
       delay: number;
@@ -864,6 +865,7 @@ export interface components {
       running: number;
       skipped: number;
       succeeded: number;
+      unsearched?: number | null;
       waiting: number;
     };
     /** @enum {string} */
@@ -1167,6 +1169,7 @@ export interface components {
       matched: number;
       newestAt?: string | null;
       nextCursor?: string | null;
+      unsearched?: number | null;
     };
     Memo: {
       key: string;
@@ -2590,6 +2593,7 @@ export interface components {
         [key: string]: string;
       } | null;
       maxInFlight?: number | null;
+      paused?: boolean | null;
       secret?: string | null;
       timeout?: number | null;
       url: string;
@@ -2745,6 +2749,7 @@ export interface components {
       contentBasedDeduplication: boolean;
       createdAt: string;
       dedupScope: components['schemas']['TopicDedupScope'];
+      failedCopiesQueue?: string | null;
       maxMessageBytes: number;
       name: string;
       snsAttributes?: {
@@ -2783,6 +2788,7 @@ export interface components {
       backlog?: number | null;
       createdAt: string;
       deadLetterQueue?: string | null;
+      dropsFailedCopies?: boolean;
       filter?: {
         [key: string]: unknown;
       } | null;

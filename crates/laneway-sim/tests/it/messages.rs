@@ -252,7 +252,10 @@ fn sleeping_jobs_match_the_model() {
 
 #[test]
 fn kept_jobs_match_the_model() {
-    run(Scope::KeptJobs, &["job DeadLettered", "job replayed", "append Ok(())"]);
+    run(
+        Scope::KeptJobs,
+        &["job DeadLettered", "job replayed", "append Ok(())"],
+    );
 }
 
 #[test]

@@ -561,6 +561,7 @@ class JobStates(TypedDict):
     running: int
     skipped: int
     succeeded: int
+    unsearched: NotRequired[int | None]
     waiting: int
 
 
@@ -829,6 +830,7 @@ class MatchedJobs(TypedDict):
     matched: int
     newestAt: NotRequired[str | None]
     nextCursor: NotRequired[str | None]
+    unsearched: NotRequired[int | None]
 
 
 OutputItem: TypeAlias = int
@@ -1826,6 +1828,7 @@ class SubscriptionRequest(TypedDict):
 class SubscriptionRequest2(TypedDict):
     headers: NotRequired[dict[str, str] | None]
     maxInFlight: NotRequired[int | None]
+    paused: NotRequired[bool | None]
     secret: NotRequired[str | None]
     timeout: NotRequired[int | None]
     url: str
@@ -2007,6 +2010,7 @@ class TopicSubscription(TypedDict):
     backlog: NotRequired[int | None]
     createdAt: str
     deadLetterQueue: NotRequired[str | None]
+    dropsFailedCopies: NotRequired[bool]
     filter: NotRequired[dict[str, Any] | None]
     filterScope: FilterScope
     id: str
@@ -3157,6 +3161,7 @@ class Topic(TypedDict):
     contentBasedDeduplication: bool
     createdAt: str
     dedupScope: TopicDedupScope
+    failedCopiesQueue: NotRequired[str | None]
     maxMessageBytes: int
     name: str
     snsAttributes: NotRequired[dict[str, str]]
@@ -3398,6 +3403,7 @@ class JobPage(TypedDict):
     jobs: list[Job]
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
+    unsearched: NotRequired[int | None]
 
 
 class LanePage(TypedDict):
