@@ -8,6 +8,7 @@ from celery.app.trace import build_tracer
 from celery_rig import Site
 from conftest import WAIT, Request, wait_until
 from kombu import Exchange
+from kombu.common import Broadcast
 
 from laneway import NotFoundError
 
@@ -178,3 +179,5 @@ def test_a_task_that_no_binding_matches_is_refused_unless_it_is_a_broadcast(site
             echo.apply_async([1], exchange=exchange, routing_key="video.large")
     nobody = Exchange("nobody", "fanout")
     echo.apply_async([1], exchange=nobody, routing_key="any", declare=[nobody])
+    for retry in (True, False):
+        echo.apply_async([1], queue=Broadcast("no-workers"), retry=retry)

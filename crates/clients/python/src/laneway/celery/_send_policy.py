@@ -1,4 +1,4 @@
-"""Applies a task's `retry=False` or its own `retry_policy`.
+"""Applies a task's `retry=False` or its own `retry_policy`, and lets a broadcast reach no worker.
 
 Under Celery's default policy the transport retries by itself, because that policy ends before a failover
 does. kombu does not tell a transport the policy, so this module wraps `Producer.publish`.
@@ -16,6 +16,7 @@ from kombu import Producer
 from kombu.exceptions import OperationalError
 from kombu.utils.functional import retry_over_time
 
+from .._errors import NotFoundError
 from ._channel import Transport
 from ._session import SendAttempt, send_attempt
 
@@ -24,10 +25,21 @@ _publish = Producer.publish
 
 
 def install() -> None:
-    Producer.publish = _publish_by_policy
+    Producer.publish = _publish_task
 
 
 @functools.wraps(_publish)
+def _publish_task(producer: Any, *args: Any, **options: Any) -> Any:
+    try:
+        return _publish_by_policy(producer, *args, **options)
+    except NotFoundError as error:
+        # Celery declares every queue but a `Broadcast`, so the channel cannot know that exchange's type.
+        is_broadcast = "declare" in options and options["declare"] is None
+        if is_broadcast and error.code == "queue_not_found":
+            return None
+        raise
+
+
 def _publish_by_policy(producer: Any, *args: Any, **options: Any) -> Any:
     policy = _own_policy(options)
     if policy is None or not isinstance(getattr(producer.connection, "transport", None), Transport):
