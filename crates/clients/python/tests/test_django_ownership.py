@@ -408,6 +408,18 @@ sys.exit()
     run(QUICK + program, ENGINE="django.db.backends.sqlite3", NAME=":memory:")
 
 
+@pytest.mark.parametrize(("setting", "threads"), [({}, 1), ({"ISOLATE_ASYNC_JOBS": True}, 2)])
+def test_async_jobs_take_turns_if_sqlite_is_the_only_database(run, setting, threads):
+    program = f"""
+settings.LANEWAY = {setting}
+threads = []
+asyncio.run(async_jobs(*[lambda: threads.append(threading.current_thread())] * 2))
+assert len(set(threads)) == {threads}
+sys.exit()
+"""
+    run(QUICK + program, ENGINE="django.db.backends.sqlite3", NAME="file.db")
+
+
 FORKS = """
 import multiprocessing, os
 from django.db import connections

@@ -82,8 +82,7 @@ async def _async_connections() -> AsyncIterator[None]:
     # Django depends on it.
     from asgiref.sync import AsyncToSync, sync_to_async
 
-    settings = getattr(sys.modules["django.conf"].settings, "LANEWAY", None)
-    is_isolated = not isinstance(settings, Mapping) or settings.get("ISOLATE_ASYNC_JOBS", True)
+    is_isolated = _isolates_async_jobs()
     # Asking takes a turn in the application's thread, so an ordinary handler does not.
     must_ask = not is_isolated or _test_executor() or _is_in_test() or _in_memory_aliases()
     if must_ask and await sync_to_async(_needs_callers_connections)():
@@ -99,6 +98,15 @@ async def _async_connections() -> AsyncIterator[None]:
         del AsyncToSync.executors.current
     async with _isolated_connections() if is_isolated else _shared_connections():
         yield
+
+
+def _isolates_async_jobs() -> bool:
+    settings = getattr(sys.modules["django.conf"].settings, "LANEWAY", None)
+    if isinstance(settings, Mapping) and (chosen := settings.get("ISOLATE_ASYNC_JOBS")) is not None:
+        return bool(chosen)
+    # SQLite fails a transaction that has read and then meets another writer, so its jobs must take turns.
+    databases = sys.modules["django.db"].connections.settings.values()
+    return [each["ENGINE"] for each in databases] != ["django.db.backends.sqlite3"]
 
 
 def _is_in_test() -> bool:

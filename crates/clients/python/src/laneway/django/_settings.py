@@ -19,7 +19,7 @@ _DEFAULTS = {
     "DELIVERY_TIMEOUT": 60,
     "QUEUE": "jobs",
     "DATABASE": "default",
-    "ISOLATE_ASYNC_JOBS": True,
+    "ISOLATE_ASYNC_JOBS": None,
 }
 
 _client: Client | None = None
