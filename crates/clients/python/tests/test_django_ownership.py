@@ -298,11 +298,64 @@ for change in (after_a_query, after_a_local, after_a_hidden_local, after_a_neigh
         run(QUICK + TENANTS + program, PORT=port, OPTIONS=options and {"pool": True})
 
 
-def test_a_transaction_that_a_job_leaves_open_does_not_commit_behind_pgbouncer(server, run, name):
+STATEMENTS = """
+from psycopg.sql import SQL, Identifier
+
+def clean_pid():
+    assert session() == "pg_monitorshop"
+    return sql("SELECT pg_backend_pid()")
+
+def check(statement, params=None, *, is_replaced):
+    def change():
+        with connection.cursor() as cursor:
+            cursor.execute(statement, params)
+
+    @transaction.atomic
+    def after_a_query():
+        session()
+        change()
+
+    atomic = transaction.atomic(change)
+    pids = jobs(clean_pid, change, clean_pid, atomic, clean_pid, after_a_query, clean_pid)[::2]
+    assert len(set(pids)) == (4 if is_replaced else 1), (statement, pids)
+"""
+
+
+@each_pool
+def test_a_setting_is_undone_however_it_is_written(server, run, options):
+    program = """
+check("SELECT set_config(%s, %s, false)", ["a.b", "7"], is_replaced=True)
+check("SELECT set_config('a' || '.b', '7', false), set_config('c.d', '7', true)", is_replaced=True)
+check(SQL("SET {} = 7").format(Identifier("a", "b")), is_replaced=True)
+check("SELECT 1, pg_catalog.set_config('a.b', '7', false)", is_replaced=False)
+check('SET "a.b" = 7', is_replaced=False)
+check("/* one */ -- two\\n SET a.b = 7", is_replaced=False)
+check(SQL("SET a.b = {}").format(7), is_replaced=False)
+check(b"SET a.b = 7", is_replaced=False)
+"""
+    with server.pgbouncer(postgres=TRANSACTION_POOLING) as port:
+        run(QUICK + TENANTS + STATEMENTS + program, PORT=port, OPTIONS=options and {"pool": True})
+
+
+def test_a_statement_that_changes_no_lasting_setting_keeps_the_session(server, run):
+    program = """
+sql('CREATE TEMPORARY TABLE t ("a" int, b int)')
+check('/* one */ UPDATE t /* two */\\nSET ("a", b) = (1, 2)', is_replaced=False)
+check('/* one */ SET  LOCAL "a"."b" = 7; SET CONSTRAINTS ALL DEFERRED', is_replaced=False)
+check("SET TRANSACTION READ ONLY", is_replaced=False)
+check("SELECT pg_catalog.set_config(%s, %s, true)", ["a.b", "7"], is_replaced=False)
+check("SELECT set_config(%(name)s, concat(%(name)s, ')'), TRUE)", {"name": "a.b"}, is_replaced=False)
+"""
+    with server.pgbouncer(postgres=TRANSACTION_POOLING) as port:
+        run(QUICK + TENANTS + STATEMENTS + program, PORT=port)
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN; SET TIME ZONE 'UTC'"])
+def test_a_transaction_that_a_job_leaves_open_does_not_commit_behind_pgbouncer(server, run, name, begin):
     program = f"""
 def unfinished():
     sql("SET a.b = 7")
-    sql("BEGIN; CREATE TABLE public.t{name} ()")
+    sql("{begin}; CREATE TABLE public.t{name} ()")
 
 assert jobs(unfinished, lambda: sql("SELECT to_regclass('t{name}')::text"), session)[1:] == [
     None, "postgres" + DEFAULT
@@ -332,6 +385,26 @@ def start(handler):
 
 query = sync_to_async(sql)
 """
+
+
+@pytest.mark.parametrize(("pool", "is_pooled"), [(True, False), ({"max_size": 8}, True)])
+def test_djangos_default_pool_does_not_limit_async_jobs(run, pool, is_pooled):
+    program = f"""
+all_connected = threading.Barrier(8, timeout=20)
+
+def visit():
+    assert change_schema() == DEFAULT
+    all_connected.wait()
+    assert bool(connection.pool) == {is_pooled}
+
+async def main():
+    for _ in range(2):
+        await asyncio.gather(*(start(sync_to_async(visit)) for _ in range(8)))
+
+asyncio.run(main())
+assert connection.pool
+"""
+    run(ASYNC_JOBS + program, OPTIONS={"pool": pool})
 
 
 @pytest.mark.parametrize("age", [0, None])

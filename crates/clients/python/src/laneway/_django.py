@@ -279,11 +279,21 @@ def _install_drivers(spare: _Drivers | None = None) -> None:
             each = connections[alias]
             if each.vendor != "postgresql" or (spare is None and each.settings_dict["CONN_MAX_AGE"] != 0):
                 continue
+            if spare is not None:
+                _bypass_default_pool(each)
             SettingsGuard(each)
             # An engine with its own `_close` may have a pool to return the session to.
             if each._close.__module__.startswith("django."):
                 driver = (spare or {}).get(alias) or _django_postgres.ReusingDriver(each.Database, alias)
                 each.Database = _thread.drivers[alias] = driver
+
+
+def _bypass_default_pool(connection: Any) -> None:
+    """Its four connections are fewer than the default concurrency, and a handler keeps one while it waits."""
+    options = connection.settings_dict["OPTIONS"]
+    if options.get("pool") is True:
+        # Other threads share the original.
+        connection.settings_dict = {**connection.settings_dict, "OPTIONS": {**options, "pool": False}}
 
 
 def _connections() -> Any:

@@ -5,7 +5,7 @@ takes another's change for the original, and no value moves from one session to 
 
 A value that is read inside a transaction may be local to it, and restoring it would make it last. So a
 setting that a job has once changed there is read before each later transaction. The first time, unless it had
-no value, the pooler has to replace the session.
+no value, the pooler has to replace the session. It also has to if the setting's name cannot be read.
 """
 
 from __future__ import annotations
@@ -17,13 +17,19 @@ from typing import Any
 
 from ._django_postgres import close_kept, execute, is_direct, reset_if_pooled
 
+_BLANKS = r"(?:\s|--.*\n|/\*(?:[^*]|\*(?!/))*\*/)*"
+_FLAT = r"'[^']*'|[^'()]"
+_ARGUMENTS = rf"(?:{_FLAT}|\((?:{_FLAT}|\((?:{_FLAT})*\))*\))*"
+# What may change a setting beyond its transaction. A group has the setting's name, if that is readable.
 _SETS = re.compile(
-    r"(?:^|;)\s*SET\s+(?:SESSION\s+)?(?:(ROLE|SCHEMA)\b|(?!transaction_)([\w.]+)(?:\s*=|\s+TO\b))"
-    r"|^\s*SELECT\s+set_config\('([\w.]+)'(?!\s*,\s*(?:'[^']*'|%s)\s*,\s*true\s*\)\s*;?\s*$)",
+    rf"(?:^|;){_BLANKS}SET\b(?!\s+(?:LOCAL\s|CONSTRAINTS\s|(?:SESSION\s+)?TRANSACTION[\s_]))"
+    r'(?:\s+(?:SESSION\s+)?(?:(ROLE|SCHEMA)(?![\w.])|"?([\w.]+)"?(?:\s*=|\s+TO\b)))?'
+    rf"|\bset_config\s*\((?!{_ARGUMENTS},\s*true\s*\))(?:\s*'([\w.]+)'\s*,)?",
     re.IGNORECASE,
 )
 # After these, a transaction can still choose its isolation. After a query it cannot.
-_NO_QUERY = re.compile(r"\s*(?:SET|SHOW|LOCK|BEGIN|START)\b", re.IGNORECASE)
+_NO_QUERY = re.compile(rf"{_BLANKS}(?:SET|SHOW|LOCK|BEGIN|START)\b", re.IGNORECASE)
+_BEGIN = re.compile(rf"{_BLANKS}(?:BEGIN|START)\b", re.IGNORECASE)
 _ALWAYS_SAVED = frozenset(["session_authorization", "role", "search_path"])
 _SAVED = "coalesce(nullif(current_setting('laneway.saved', true), ''), '{}')::jsonb"
 _SAVE = f"""
@@ -45,6 +51,13 @@ ORDER BY key <> 'session_authorization', key <> 'role'"""
 
 # The settings that this process's jobs have changed after the first statement of a transaction.
 _changed_inside: set[str] = set()
+
+
+def _text_of(sql: Any, session: Any) -> str:
+    """psycopg also takes bytes and the objects of `psycopg.sql`."""
+    if isinstance(sql, bytes):
+        return sql.decode(errors="replace")
+    return str(sql.as_string(session) if hasattr(sql, "as_string") else sql)
 
 
 class SettingsGuard:
@@ -78,28 +91,32 @@ class SettingsGuard:
         if not self._is_active:
             return run(sql, *args)
         connection, session = self._connection, self._connection.connection
-        text = sql if isinstance(sql, str) else ""
-        names = {name.lower() for match in _SETS.findall(text) for name in match if name}
-        names = {"search_path" if name == "schema" else name for name in names}
+        with connection.wrap_database_errors:
+            text = _text_of(sql, session)
+        found = {"".join(groups).lower() for groups in _SETS.findall(text)}
+        names = {"search_path" if name == "schema" else name for name in found if name}
         is_idle = not session.info.transaction_status
         # A transaction keeps both statements in one session.
-        begins = is_idle and session.autocommit and bool(names)
+        begins = is_idle and session.autocommit and bool(found)
         try:
             with connection.wrap_database_errors:
                 if is_idle:
                     self._save_outside(names if session.autocommit else names | _changed_inside, begins)
                 elif unsaved := names - self._saved:
                     self._save_inside(unsaved)
+                if "" in found:
+                    execute(session, _DISCARD)
             self._has_queried |= not _NO_QUERY.match(text)
             return run(sql, *args)
         finally:
-            if begins and not session.closed:
+            # A transaction that the statement itself begins is the job's to end.
+            if begins and not session.closed and not _BEGIN.match(text):
                 with connection.wrap_database_errors:
                     execute(session, "COMMIT")
 
     def _save_outside(self, names: set[str], begins: bool) -> None:
         self._saved, self._has_queried = set(), False
-        if names:
+        if names or begins:
             names = names | _ALWAYS_SAVED
             # A chained transaction stays in the session, and can still choose its isolation.
             sql = "BEGIN;" * begins + _SAVE % ",".join(names) + "; COMMIT AND CHAIN"
