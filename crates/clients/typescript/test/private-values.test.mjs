@@ -14,12 +14,24 @@ const issuesOf = ({ cards }) => [
 const schema = { '~standard': { validate: (args) => ({ issues: issuesOf(args) }) } };
 const ARGS = { cards: [{ pin: SECRET }] };
 const ERROR =
-  'invalid arguments: the schema rejects cards.0.pin (string), owner.name (missing), the whole value (object)';
+  'invalid arguments: the schema rejects cards[0][...] (string), owner[...] (missing), the whole value (object)';
 
 test("a schema's error names each field and its type, and has the issues as its cause", async (t) => {
   const job = connect(t).messageQueue('offline').job('pay', assert.fail, { schema });
   await assert.rejects(job.send(ARGS), { message: `job "pay": ${ERROR}`, cause: issuesOf(ARGS) });
   await assert.rejects(job.run(ARGS), { message: ERROR, cause: issuesOf(ARGS) });
+});
+
+test("a schema's error quotes no key of a record, even a numeric one", async (t) => {
+  const issues = [
+    { message: 'Invalid', path: ['by', 'ada@secret.example'] },
+    { message: 'Invalid', path: ['by', 4711, 0] },
+  ];
+  const records = { '~standard': { validate: () => ({ issues }) } };
+  const job = connect(t).messageQueue('offline').job('count', assert.fail, { schema: records });
+  await assert.rejects(job.run({ by: { 'ada@secret.example': 'one', 4711: [null] } }), {
+    message: 'invalid arguments: the schema rejects by[...] (string), by[...][0] (null)',
+  });
 });
 
 test('the record of a job with invalid arguments has no value in its errors', async (t) => {

@@ -9,15 +9,21 @@ export interface Issue {
 }
 
 /**
- * Names each field and its type. A schema's own message can quote the value, and a job's error is stored without
- * encryption.
+ * Names each top-level field, the array indexes below it, and the rejected value's type. A job's error is stored without
+ * encryption, and a schema's own message can quote the value. A deeper key can be data too, as in a record.
  * @internal
  */
 export function describeIssues(issues: readonly Issue[], args: unknown): string {
   const texts = issues.slice(0, ISSUES_SHOWN_MAX).map(({ path = [] }) => {
-    const keys = Array.from(path, (part) => (typeof part === 'object' ? part.key : part));
-    const value = keys.reduce<unknown>((holder, key) => (holder as Record<PropertyKey, unknown> | null)?.[key], args);
-    return `${keys.map(String).join('.') || 'the whole value'} (${jsonTypeOf(value)})`;
+    let place = '';
+    let value = args;
+    for (const part of path) {
+      const key = typeof part === 'object' ? part.key : part;
+      if (Array.isArray(value) && typeof key === 'number') place += `[${String(key)}]`;
+      else place += place ? '[...]' : String(key);
+      value = (value as Record<PropertyKey, unknown> | null | undefined)?.[key];
+    }
+    return `${place || 'the whole value'} (${jsonTypeOf(value)})`;
   });
   return `invalid arguments: the schema rejects ${[...new Set(texts)].join(', ')}`;
 }
