@@ -29,12 +29,15 @@ client.messageQueue('agents').job('answer', async (/** @type {unknown} */ _, /**
   }
 });
 
+/** @type {(key: string, value: unknown) => unknown} */
+const replacer = (_, value) => (typeof value === 'bigint' ? String(value) : value);
+
 if (process.env.RELAY_PORT) {
   createServer(async ({ url = '', headers }, response) => {
     response.writeHead(200, { 'content-type': 'text/event-stream', 'access-control-allow-origin': '*' });
     const events = client.job(url.split('/')[2]).follow({ after: headers['last-event-id'] });
     for await (const { id, kind, value, state } of events)
-      if (kind !== 'log') response.write(`id: ${id}\ndata: ${JSON.stringify({ kind, value, state })}\n\n`);
+      if (kind !== 'log') response.write(`id: ${id}\ndata: ${JSON.stringify({ kind, value, state }, replacer)}\n\n`);
     response.end();
   }).listen(Number(process.env.RELAY_PORT), '127.0.0.1');
 }

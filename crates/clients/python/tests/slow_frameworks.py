@@ -63,7 +63,7 @@ def page(name):
 def add_relay(reader, name):
     blocks = BLOCK.findall(page("long-jobs.md"))
     [code] = (body for _, _, body in blocks if body.partition("\n")[0].endswith(name))
-    assert len(code.splitlines()) <= 17
+    assert len(code.splitlines()) <= 18
     reader.python(code)
 
 
@@ -75,7 +75,7 @@ def check_relay(reader, port):
         @queue.job
         def greet(job):
             job.log("private log")
-            job.emit(job.signal or {"text": "first"})
+            job.emit(job.signal or {"id": 2**63 - 1})
             if not job.signal:
                 raise laneway.Sleep(3600)
             return "private result"
@@ -104,7 +104,8 @@ def check_relay(reader, port):
                 outputs.append((id, event))
                 if len(outputs) == 1:
                     handle.wake("é")
-        assert [each["value"] for _, each in outputs] == [{"text": "first"}, "é"]
+        first, second = (each["value"] for _, each in outputs)
+        assert (int(first["id"]), second) == (2**63 - 1, "é")
         resumed = follow(handle, "-H", f"Last-Event-ID: {outputs[0][0]}")
         assert [each["value"] for _, each in resumed if each["kind"] == "output"] == ["é"]
         events = [event for _, event in follow(fail.send())]
