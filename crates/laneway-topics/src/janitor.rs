@@ -2,10 +2,11 @@
 //! delays it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::background::Task;
-use laneway_node::messages::{ErrorCode, QueueRef, ResourceId};
+use laneway_node::messages::{ErrorCode, Queue, QueueRef, ResourceId};
 use tokio::time::{Instant, sleep};
 
 use crate::directory::TABLE;
@@ -40,6 +41,30 @@ impl Topics {
         }
     }
 
+    /// Deletes the backlogs of subscriptions that were just deleted. A replay could otherwise move dead letters
+    /// into one, and lose them with it. After a failure, the next pass does it.
+    pub(crate) async fn delete_backlogs_of(&self, subscriptions: &BTreeSet<ResourceId>) {
+        let deletion = self.delete_backlogs(self.holding_queues(), |id| subscriptions.contains(&id));
+        drop(Box::pin(deletion).await);
+    }
+
+    async fn delete_backlogs(
+        &self,
+        queues: Vec<Arc<Queue>>,
+        is_gone: impl Fn(ResourceId) -> bool + Send + Sync,
+    ) -> Result<()> {
+        for queue in queues {
+            let owner = Holder::of(&queue).and_then(|(_, holder)| holder.subscription());
+            if owner.is_some_and(&is_gone) {
+                match Box::pin(self.messages().delete_queue(&QueueRef::from(&*queue), true)).await {
+                    Err(error) if error.code != ErrorCode::QueueNotFound => return Err(error.into()),
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn clean_up(&self) -> Result<()> {
         // These are listed before the sync, so a subscription that is missing after it was deleted, and is
         // not merely new.
@@ -60,15 +85,7 @@ impl Topics {
         for (key, revision) in dead {
             self.write(key, revision, None).await?;
         }
-        for queue in queues {
-            let owner = Holder::of(&queue).and_then(|(_, holder)| holder.subscription());
-            if owner.is_some_and(|id| !live.contains(&id)) {
-                match Box::pin(self.messages().delete_queue(&QueueRef::from(&*queue), true)).await {
-                    Err(error) if error.code != ErrorCode::QueueNotFound => return Err(error.into()),
-                    _ => {}
-                }
-            }
-        }
+        self.delete_backlogs(queues, |id| !live.contains(&id)).await?;
         for (key, _) in positions {
             if self.directory().bytes_at(key) == 0 {
                 self.write_positions(key, None).await?;

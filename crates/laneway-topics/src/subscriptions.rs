@@ -136,6 +136,7 @@ impl Topics {
         loop {
             let stored = self.stored_subscription(project, id).await?;
             if self.write(stored.key, stored.revision, None).await? {
+                self.delete_backlogs_of(&[id].into()).await;
                 return Ok(());
             }
         }

@@ -165,7 +165,13 @@ impl Topics {
     pub async fn delete_topic(&self, name: &TopicRef) -> Result<()> {
         loop {
             let stored = self.stored_topic(name).await?;
+            let subscriptions = {
+                let directory = self.directory();
+                let all = directory.of_topic_after(stored.value.id, ResourceId(0));
+                all.map(|subscription| subscription.id).collect()
+            };
             if self.write(stored.key, stored.revision, None).await? {
+                self.delete_backlogs_of(&subscriptions).await;
                 return Ok(());
             }
         }

@@ -232,6 +232,35 @@ async fn topic_keeps_what_a_dead_letter_queue_rejects_until_both_are_no_longer_n
     admin.until(404, "", &format!("GET /v1/queues/{kept}")).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn redrive_leaves_the_copies_of_a_subscription_that_was_just_deleted() {
+    for deletes_topic in [false, true] {
+        let cluster = Cluster::simulate(1).await;
+        cluster.create_topic("t", &["q"]).await;
+        cluster.subscribe("t", json!({"queue": "q"})).await;
+        let admin = &cluster.admin;
+        admin.expect(204, "DELETE /v1/queues/q").await;
+        cluster.publish("t", json!([{"body": "a"}])).await;
+        admin.until(200, "t-dead", "GET /v1/topics/t").await;
+        letters(admin, "t-dead", 1).await;
+
+        let listed = admin.expect(200, "GET /v1/topics/t/subscriptions").await;
+        let subscription = format!(
+            "/subscriptions/{}",
+            listed["subscriptions"][0]["id"].as_str().unwrap()
+        );
+        let rest = if deletes_topic { "" } else { &subscription };
+        admin.expect(204, &format!("DELETE /v1/topics/t{rest}")).await;
+        let started = admin.expect(201, "POST /v1/queues/t-dead/redrives {}").await;
+        let read = format!(
+            "GET /v1/queues/t-dead/redrives/{}",
+            started["id"].as_str().unwrap()
+        );
+        let done = admin.until(200, r#""status":"done""#, &read).await;
+        assert_eq!(json!([done["moved"], done["skipped"]]), json!([0, 1]));
+    }
+}
+
 #[tokio::test]
 async fn subscription_made_through_sns_drops_an_undeliverable_copy() {
     let ctl = crate::ctl_lanes::Ctl::start();
