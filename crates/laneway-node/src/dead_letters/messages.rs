@@ -190,7 +190,9 @@ impl DeadLetters {
                     stepped.skipped = Some(SOURCE_GONE.to_owned());
                     continue;
                 };
-                if let Some(payload) = &payload {
+                if let Some(payload) = &payload
+                    && stored.is_changed_by(&self.lanes.keyring, payload)?
+                {
                     let growth = self.edit(kind, &source, &mut stored, payload)?;
                     let lane = (
                         receipt.position.lane.slot(),

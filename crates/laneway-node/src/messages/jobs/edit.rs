@@ -5,14 +5,37 @@ use laneway_core::internal::controls::MovedKey;
 use laneway_core::internal::jobs::EditedReplay;
 use laneway_core::messages::Transfer;
 use laneway_storage::codec;
+use serde_json::Value;
 
 use super::log;
 use super::request::ARGUMENT_BYTES_MAX;
-use crate::api::RequestError;
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::bounded_json;
 use crate::encryption::Keyring;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::write_block;
-use crate::messages::{Queue, is_sealed_body};
+use crate::messages::{Queue, Stored, is_sealed_body};
+
+impl Stored {
+    /// False if it is a job that has these arguments already, and so keeps its memos. A typing error must not
+    /// cost a job its memos either, so only JSON replaces JSON.
+    pub(crate) fn is_changed_by(&self, keyring: &Keyring, payload: &[u8]) -> Result<bool, RequestError> {
+        let mut body = self.body.clone();
+        if !self.is_job() || keyring.open_body(&mut body).is_err() {
+            return Ok(true);
+        }
+        let Ok(old) = bounded_json::parse::<Value>(&body) else {
+            return Ok(body != payload);
+        };
+        let new: Value = bounded_json::parse(payload).map_err(|error| {
+            let message = format!("the job's arguments are JSON, and the payload is not: {error}");
+            RequestError::of(ErrorClass::Invalid, ErrorCode::BadRequest, message)
+        })?;
+        // Long numbers that differ can parse as equal, so their digits are compared too.
+        let is_text = |byte: &&u8| !byte.is_ascii_whitespace();
+        Ok(old != new || body.iter().filter(is_text).ne(payload.iter().filter(is_text)))
+    }
+}
 
 impl Leader<'_> {
     /// `None` if the dead letter has no job's record. `body` is the new one, before its encryption.

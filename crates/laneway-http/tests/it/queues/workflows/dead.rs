@@ -101,19 +101,35 @@ async fn deletion_leaves_a_job_that_has_a_dead_letter() {
     broker.get(job).await.expect(404);
 }
 
+async fn edit(broker: &Broker, payload: &str, status: u16) {
+    let letters = read(broker, "/v1/dead-letters/messages?kind=message&queue=q-dead").await;
+    let letter = letters["messages"][0]["id"].as_str().unwrap();
+    let replay = format!("/v1/dead-letters/messages/{letter}/replay?kind=message&queue=q-dead");
+    broker
+        .post(&replay, &json!({"payload": payload}))
+        .await
+        .expect(status);
+}
+
+#[tokio::test(start_paused = true)]
+async fn edit_that_is_invalid_or_changes_nothing_keeps_the_memos() {
+    let broker = &start(json!({"name": "q", "forJobs": true})).await;
+    let job = &send_job(broker).await;
+    charge_and_fail(broker).await;
+    for (payload, status) in [("", 400), ("{cents:5", 400), (r#"{ "cents": 500 }"#, 200)] {
+        edit(broker, payload, status).await;
+    }
+    assert_eq!(next(broker, "q").await["body"], r#"{"cents":500}"#);
+    assert_eq!(memo_keys(broker, job).await, json!(["charge"]));
+}
+
 #[tokio::test(start_paused = true)]
 async fn edit_replaces_the_arguments_and_forgets_the_memos() {
     let broker = &start(json!({"name": "q", "forJobs": true})).await;
     let job = &send_job(broker).await;
     charge_and_fail(broker).await;
-    let letters = read(broker, "/v1/dead-letters/messages?kind=message&queue=q-dead").await;
-    let letter = letters["messages"][0]["id"].as_str().unwrap();
-    let replay = format!("/v1/dead-letters/messages/{letter}/replay?kind=message&queue=q-dead");
     let edited = r#"{"cents":5}"#;
-    broker
-        .post(&replay, &json!({"payload": edited}))
-        .await
-        .expect(200);
+    edit(broker, edited, 200).await;
 
     let message = next(broker, "q").await;
     assert_eq!(
