@@ -9,7 +9,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-pub(in crate::messages) use self::repeats::SeenIds;
+pub(in crate::messages) use self::repeats::{GroupedProjects, SeenIds};
 use super::errors::{failed, job_not_found};
 use super::records::Response;
 use crate::api::RequestError;

@@ -3,7 +3,7 @@
 //! A slot sees only the repeats that are sent to it, and a job with a group is in its group's slot. So the
 //! gateway asks every partition before it sends. A project that never combines the two skips that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use laneway_core::ids::QueueId;
@@ -17,6 +17,13 @@ use crate::messages::{Error, Messages, Queue, QueueRef};
 
 /// The chosen ids of one request, with the queue and group of those that have a group.
 pub(in crate::messages) type SeenIds = BTreeMap<u128, Option<(QueueId, String)>>;
+
+/// The projects that have a queue with [`Flag::GroupedChosenIds`], so that a send need not scan the catalog.
+#[derive(Debug, Default)]
+pub(in crate::messages) struct GroupedProjects {
+    catalog_version: u64,
+    names: BTreeSet<String>,
+}
 
 impl Messages {
     /// Sets [`Outgoing::first_sent`], which makes a send a duplicate in any slot. Returns the queue's
@@ -67,10 +74,14 @@ impl Messages {
     }
 
     fn has_grouped_ids(&self, project: &str) -> bool {
-        self.catalog(|catalog| {
-            catalog
-                .queues()
-                .any(|queue| queue.project == project && queue.has(Flag::GroupedChosenIds))
-        })
+        let (mut known, version) = (self.grouped_projects.lock(), self.catalog_version());
+        if known.catalog_version != version {
+            known.catalog_version = version;
+            known.names = self.catalog(|catalog| {
+                let queues = catalog.queues().filter(|queue| queue.has(Flag::GroupedChosenIds));
+                queues.map(|queue| queue.project.clone()).collect()
+            });
+        }
+        known.names.contains(project)
     }
 }
