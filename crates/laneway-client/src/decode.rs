@@ -1,5 +1,5 @@
-//! Decodes the user's values from JSON. The text of a failure is stored without encryption, and serde's errors
-//! quote the value, so these name only the field and the types.
+//! Decodes the user's values from JSON. The text of a failure is stored without encryption, and serde's
+//! errors quote the value, so these name only the field and the types.
 
 use serde::Deserialize;
 use serde::de::Error as _;

@@ -76,7 +76,8 @@ pub struct AdminCommand {
 pub enum AdminAction {
     Create(NewQueue),
     Change(QueueId, QueueAction),
-    /// Returns the queue for a topic's undeliverable copies, and creates it if needed. Needs feature level 10.
+    /// Returns the queue for a topic's undeliverable copies, and creates it if needed.
+    /// Needs feature level 10.
     #[doc(hidden)]
     KeepFailedCopies(TopicSource),
 }

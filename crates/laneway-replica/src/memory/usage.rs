@@ -147,7 +147,7 @@ fn remedy(kind: RowKind) -> &'static str {
             "consume those that are delayed or have failed, or delete them with laneway ctl queue purge or dlq discard"
         }
         RowKind::Jobs => {
-            "run workers for those that wait, or delete finished ones with laneway ctl job delete or workflow delete"
+            "run workers for those that wait, discard dead ones with laneway ctl dlq discard, and delete finished ones with laneway ctl job delete or workflow delete"
         }
         RowKind::State => {
             "find them with laneway ctl kv namespaces, and delete them with laneway ctl kv delete or timer cancel"

@@ -109,7 +109,8 @@ pub(super) struct RetryArgs {
     /// Destination lane. With --all: only this lane, FIFO group or tenant.
     #[arg(long)]
     lane: Option<String>,
-    /// Replacement payload: JSON, or any text in a message queue.
+    /// Replacement payload: JSON, or any text for a plain message. A job whose arguments change forgets its
+    /// memos.
     #[arg(long, value_name = "JSON")]
     payload: Option<String>,
     /// In a lane queue, deliver to every consumer group, and not only to the one that failed the message.

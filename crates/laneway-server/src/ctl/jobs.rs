@@ -97,7 +97,8 @@ pub(super) enum JobCommand {
         #[arg(long)]
         forget_memos: bool,
     },
-    /// Delete finished jobs with their results, to free memory and quota. A workflow's jobs go only with it.
+    /// Delete finished jobs with their results, to free memory and quota. A workflow's jobs go only with it,
+    /// and a job that has a dead letter stays.
     Delete {
         /// Only this job.
         #[arg(conflicts_with_all = ["queue", "older_than", "dry_run"])]

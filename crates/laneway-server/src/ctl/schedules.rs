@@ -12,7 +12,7 @@ use crate::flags;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ScheduleCommand {
-    /// Create a schedule, or replace all of its definition.
+    /// Create a schedule, or replace its definition. A paused one stays paused.
     #[command(
         alias = "create",
         after_help = "Examples:

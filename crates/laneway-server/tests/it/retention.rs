@@ -149,8 +149,7 @@ async fn queues_warn_before_and_after_a_deletion() {
 #[tokio::test]
 async fn deletion_after_a_jump_is_reported_for_a_week() {
     let dev = Dev::start(1);
-    dev.queue(json!({"name": "q"}), json!([{"body": "a", "keep": "1h"}]))
-        .await;
+    dev.queue(json!({"name": "q"}), json!([{"body": "a"}])).await;
     ctl(&dev.http, "queue pause q", 0, "");
     dev.advance("5d");
     assert_eq!(dev.await_log(AFTER, "q")["count"], 1);
@@ -172,8 +171,13 @@ async fn topic_warns_of_its_backlog() {
     dev.post("/v1/queues", json!({"name": "full.fifo", "type": "fifo"}))
         .await;
     dev.post("/v1/topics", json!({"name": "t.fifo"})).await;
-    dev.post("/v1/topics/t.fifo/subscriptions", json!({"queue": "full.fifo"}))
-        .await;
+    // Only a subscription that SNS has made drops its copies.
+    let params = [
+        ("TopicArn", "arn:aws:sns:us-east-1:000000000000:t.fifo"),
+        ("Protocol", "sqs"),
+        ("Endpoint", "arn:aws:sqs:us-east-1:000000000000:full.fifo"),
+    ];
+    crate::ctl_apply::aws(&dev.http, "Subscribe", &params).await;
     // This takes the project's only lane, so the subscriber can take nothing.
     dev.post(
         "/api/v1/push",

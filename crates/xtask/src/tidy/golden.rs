@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 108] = [
+const FILES: [&str; 112] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -119,6 +119,10 @@ const FILES: [&str; 108] = [
     "free-cancels-row-1.bin",
     "settlement-1.bin",
     "job-parts-1.bin",
+    "implicit-queues-1.bin",
+    "job-owners-1.bin",
+    "kept-jobs-1.bin",
+    "subscribe-paused-1.bin",
     "all-retries-1.bin",
 ];
 

@@ -1,5 +1,6 @@
-//! Implicit dead-letter queues. The broker creates one when a job fails in a queue that has none, or a topic's
-//! subscription without one cannot take a copy. It deletes one that is empty and whose source is gone.
+//! Implicit dead-letter queues. The broker creates one when a job fails in a queue that has none, or a
+//! topic's subscription without one cannot take a copy. It deletes one that is empty and whose source is
+//! gone.
 
 use std::sync::Arc;
 
