@@ -41,8 +41,8 @@ impl Topics {
         }
     }
 
-    /// Deletes the backlogs of subscriptions that were just deleted. A replay could otherwise move dead letters
-    /// into one, and lose them with it. After a failure, the next pass does it.
+    /// Deletes the backlogs of subscriptions that were just deleted. A replay could otherwise move dead
+    /// letters into one, and lose them with it. After a failure, the next pass does it.
     pub(crate) async fn delete_backlogs_of(&self, subscriptions: &BTreeSet<ResourceId>) {
         let deletion = self.delete_backlogs(self.holding_queues(), |id| subscriptions.contains(&id));
         drop(Box::pin(deletion).await);

@@ -28,7 +28,7 @@ impl<T: Clone> Patch<T> {
     fn or_reset(self) -> Self {
         match self {
             Self::Keep => Self::Reset,
-            given => given,
+            given @ (Self::Reset | Self::Set(_)) => given,
         }
     }
 }

@@ -130,10 +130,7 @@ impl MessageCommand {
                 let copies = transfers.iter_mut().filter_map(|moved| moved.to.as_mut());
                 copies.map(|(_, block)| block).collect()
             }
-            Operation::Control(ControlOp::ReplayEdited(edit)) => {
-                let copy = edit.transfer.to.as_mut().map(|(_, block)| block);
-                copy.into_iter().chain([&mut edit.arguments]).collect()
-            }
+            Operation::Control(ControlOp::ReplayEdited(edit)) => edit.blocks_mut(),
             Operation::Intervene(actions) => actions
                 .iter_mut()
                 .filter_map(|(_, action)| match action {

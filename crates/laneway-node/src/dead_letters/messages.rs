@@ -234,7 +234,7 @@ impl DeadLetters {
         blob: &mut Vec<u8>,
     ) -> Result<Operation, RequestError> {
         if let Some((source, payload)) = edited {
-            let only = (transfers[0].clone(), keys.first().copied());
+            let only = (transfers[0], keys.first().copied());
             let edit = leader.edited_replay(&self.lanes.keyring, (&source, payload), only, blob);
             if let Some(edit) = edit.await? {
                 let action = "editing the dead letter of a job";

@@ -14,7 +14,7 @@ use tracing::info;
 use super::jobs::errors::failed;
 use super::leader::Leader;
 use super::payloads::MOVE_BYTES_MAX;
-use super::{DeadLetterInfo, Messages};
+use super::{DeadLetterInfo, Messages, Queue, Stored};
 use crate::api::RequestError;
 use crate::routing::features::known_level;
 use crate::stuck::REASON_OPERATOR;
@@ -31,6 +31,14 @@ fn default_reason(is_rejected: bool) -> &'static str {
     } else {
         "max receives exceeded"
     }
+}
+
+fn restarts_retention(source: &Queue, message: &Stored, reason: &str) -> bool {
+    // An expired message would be too old for the dead-letter queue too.
+    let has_expired = source.has(Flag::DeadLetterOnExpiry) && reason == REASON_EXPIRED;
+    // A job that fails after a long wait must also last as a dead letter.
+    let is_kept = source.has(Flag::DeadLetterOnRetention) || message.is_job();
+    source.settings.dead_letter_resets_age || has_expired || is_kept
 }
 
 impl Messages {
@@ -90,13 +98,7 @@ impl Leader<'_> {
             };
             let kept = stored.keep_times(age);
             let mut age = Some(stored.tagged(kept, level).unwrap_or(kept));
-            // An expired message would be too old for the dead-letter queue too.
-            let has_expired = source.has(Flag::DeadLetterOnExpiry) && info.reason == REASON_EXPIRED;
-            // A job that fails after a long wait must also last as a dead letter.
-            let resets_age = source.settings.dead_letter_resets_age
-                || source.has(Flag::DeadLetterOnRetention)
-                || stored.is_job();
-            if resets_age || has_expired || is_rejected {
+            if is_rejected || restarts_retention(&source, &stored, &info.reason) {
                 let (since, rank) = (info.at, Offset(messages.len() as u64));
                 stored.envelope.retained_since = None;
                 age = stored.tagged(Age { since, rank }, level).filter(|_| has_room);

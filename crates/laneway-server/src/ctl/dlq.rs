@@ -298,7 +298,7 @@ impl RetryArgs {
 
     /// `onlyFailedGroup` for Queen's routes, which replay to every group without it.
     async fn audience_of_one(&self, client: &Client) -> Result<Option<bool>> {
-        if !self.named_audience().unwrap_or(!self.is_redirect()) {
+        if !self.named_audience().unwrap_or_else(|| !self.is_redirect()) {
             return Ok(None);
         }
         // A node of release 0.2 would ignore the option.

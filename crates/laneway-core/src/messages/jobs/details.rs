@@ -98,6 +98,11 @@ impl EditedReplay {
     pub fn position(&self) -> Position {
         self.transfer.receipt.position
     }
+
+    pub(crate) fn blocks_mut(&mut self) -> Vec<&mut Block> {
+        let copy = self.transfer.to.as_mut().map(|(_, block)| block);
+        copy.into_iter().chain([&mut self.arguments]).collect()
+    }
 }
 
 /// Replaces a running job's frame of arguments with one that also has its log. Needs feature level 8.

@@ -94,20 +94,7 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
         .await?;
     }
     if needs(Kind::Topic) {
-        for topic in client.topics().await? {
-            live.add(Kind::Topic, "", fields_of(&topic), None)?;
-            if let Some(dead) = &topic.failed_copies_queue {
-                let source = Key::top_level(Kind::Topic, &topic.name);
-                live.implicit_queues
-                    .push((source, Key::top_level(Kind::Queue, dead)));
-            }
-            if topic.subscriptions > 0 && has(Kind::Topic, &topic.name) {
-                let subscriptions = unless_deleted(client.topic(&topic.name).subscriptions().await)?;
-                for one in subscriptions.unwrap_or_default() {
-                    live.add(Kind::Subscription, &topic.name, fields_of(&one), one.backlog)?;
-                }
-            }
-        }
+        live.add_topics(client, |name| has(Kind::Topic, name)).await?;
     }
     if needs(Kind::Schedule) {
         for schedule in client.schedules().await? {
@@ -204,6 +191,25 @@ impl Live {
         {
             Entry::Occupied(first) => self.duplicates.push((first.key().clone(), resource)),
             Entry::Vacant(entry) => drop(entry.insert(resource)),
+        }
+        Ok(())
+    }
+
+    /// Reads the subscriptions only of the topics that are `wanted`.
+    async fn add_topics(&mut self, client: &Client, wanted: impl Fn(&str) -> bool) -> Result<()> {
+        for topic in client.topics().await? {
+            self.add(Kind::Topic, "", fields_of(&topic), None)?;
+            if let Some(dead) = &topic.failed_copies_queue {
+                let source = Key::top_level(Kind::Topic, &topic.name);
+                self.implicit_queues
+                    .push((source, Key::top_level(Kind::Queue, dead)));
+            }
+            if topic.subscriptions > 0 && wanted(&topic.name) {
+                let subscriptions = unless_deleted(client.topic(&topic.name).subscriptions().await)?;
+                for one in subscriptions.unwrap_or_default() {
+                    self.add(Kind::Subscription, &topic.name, fields_of(&one), one.backlog)?;
+                }
+            }
         }
         Ok(())
     }
