@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::jobs::errors::failed;
 use super::validate::WAIT_SECONDS;
 use super::{Error, Messages, Queue};
 use crate::access::Access;
@@ -145,7 +146,7 @@ impl Messages {
         {
             let deleted = Box::pin(self.delete_orphans(|_| true)).await;
             countdowns.orphans_checked = Some(Instant::now());
-            deleted.map_err(request_error)?;
+            deleted.map_err(failed)?;
         }
         let version = Some(self.replicas.catalog.version());
         if countdowns.version != version {
@@ -166,7 +167,7 @@ impl Messages {
         countdowns.counted = Some(now);
         countdowns.count(elapsed, responses);
         let error = self.delete_expired(access, countdowns).await.err();
-        Ok(Next::after(INTERVAL).despite(error.map(request_error)))
+        Ok(Next::after(INTERVAL).despite(error.map(failed)))
     }
 
     fn used_queues(&self, ListUsedQueues(within): ListUsedQueues) -> UsedQueues {
@@ -234,14 +235,6 @@ impl Messages {
         tracing::info!(project = %queue.project, queue = %queue.name, "deleted a queue that has expired");
         let unused = expires_after(queue).unwrap_or_default();
         Ok(access.record_expiry(&queue.project, &queue.name, unused).await?)
-    }
-}
-
-fn request_error(error: Error) -> RequestError {
-    RequestError {
-        class: error.code.class(),
-        code: error.code.as_str(),
-        message: error.message,
     }
 }
 
