@@ -43,7 +43,6 @@ pub use self::chain::{Appended, Chain, Head};
 pub use self::data::{Data, DataReader, DataWriter};
 pub use self::entries::EntryReader;
 pub use self::error::Error;
-#[doc(hidden)]
 pub use self::fuzz::fuzz;
 pub use self::index::{Index, Range};
 pub use self::key::Key;

@@ -24,7 +24,6 @@ pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'
 pub const HTML: &str = "text/html; charset=utf-8";
 
 /// What a view requests to learn the faults and the clock's offset of `laneway dev`. It is no route.
-#[doc(hidden)]
 pub const DEV_SETTINGS: &str = "dev";
 
 #[derive(Debug)]

@@ -162,7 +162,6 @@ impl AuditAction {
     }
 
     /// Whether it reads payloads, which makes its record a data event instead of a management event.
-    #[doc(hidden)]
     pub fn reads_data(self) -> bool {
         self.class() == AuditClass::Reads
     }

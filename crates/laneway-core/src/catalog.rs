@@ -138,10 +138,8 @@ pub enum CatalogCommand {
     /// 60: changes a lane queue's controls.
     Controls(QueueId, ControlsPatch),
     /// 110: sets whether a lane queue parks. Needs feature level 3.
-    #[doc(hidden)]
     SetParking(QueueId, bool),
     /// 131: after a recovery, makes the partitions agree with the catalog again. Needs feature level 3.
-    #[doc(hidden)]
     Repair {
         /// The highest catalog version that any partition has seen.
         newest: CatalogVersion,
@@ -261,7 +259,6 @@ pub enum CatalogChange {
     /// A lane queue's controls were changed.
     PutControls(Box<QueueRow>, ControlsRow),
     /// Parking was switched on or off in a lane queue.
-    #[doc(hidden)]
     PutParking(Box<QueueRow>, ParkingRow),
 }
 

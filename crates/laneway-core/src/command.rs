@@ -88,25 +88,18 @@ pub enum Command {
     /// 105: as [`Self::Nack`], but a failure also counts when the lane has no live lease.
     NackV2(Nack),
     /// 130
-    #[doc(hidden)]
     Recovery(recovery::RecoveryCommand),
     /// 120: as [`Self::ReplayDeadLetter`], but only the group that failed the message receives the copy.
-    #[doc(hidden)]
     ReplayToGroup(ReplayDeadLetter),
     /// 121
-    #[doc(hidden)]
     FinishRedirect(redirect::FinishRedirect),
     /// 140
-    #[doc(hidden)]
     State(crate::state::StateCommand),
     /// 44: makes these lanes dormant, except those in use. Needs feature level 6.
-    #[doc(hidden)]
     PackLanes(Vec<LaneId>),
     /// 45: as [`Self::RegisterGroup`], with packed starts. Needs feature level 7.
-    #[doc(hidden)]
     RegisterGroupV2(RegisterGroupV2),
     /// 46: as [`Self::Seek`], to these packed offsets instead of its `to`. Needs feature level 7.
-    #[doc(hidden)]
     SeekV2(Seek, LaneOffsets),
 }
 
@@ -439,7 +432,6 @@ pub struct RegisterGroup {
 }
 
 /// The fields are those of [`RegisterGroup`].
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterGroupV2 {
     pub queue: QueueRow,

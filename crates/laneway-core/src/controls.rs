@@ -84,12 +84,9 @@ pub enum ControlCommand {
     Purge(QueueId, Vec<(LaneId, Offset)>),
     DeadLetterExpired(DeadLetterExpired),
     /// A catalog change, like `Put`. Switching parking off resumes the queue's parked lanes.
-    #[doc(hidden)]
     PutParking(Box<QueueRow>, ParkingRow),
-    #[doc(hidden)]
     Intervene(Intervention),
     /// For both kinds of queue.
-    #[doc(hidden)]
     History(HistoryCommand),
 }
 
@@ -141,14 +138,10 @@ pub enum ControlKey {
     Queue(QueueId),
     Failures(LaneId),
     /// Present while the queue parks.
-    #[doc(hidden)]
     Parks(QueueId),
-    #[doc(hidden)]
     Parking(LaneId),
     /// Present once the partition records failures.
-    #[doc(hidden)]
     KeepsHistories,
-    #[doc(hidden)]
     History(HistoryKey),
 }
 
@@ -157,13 +150,9 @@ pub enum ControlRow {
     Queue(Controls),
     /// By group name.
     Failures(BTreeMap<String, Failures>),
-    #[doc(hidden)]
     Parks,
     /// By group name.
-    #[doc(hidden)]
     Parking(BTreeMap<String, Parking>),
-    #[doc(hidden)]
     KeepsHistories,
-    #[doc(hidden)]
     History(Box<History>),
 }

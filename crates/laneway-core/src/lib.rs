@@ -23,14 +23,12 @@ mod digest;
 pub mod dump;
 mod history;
 pub mod ids;
-#[doc(hidden)]
 pub mod internal;
 pub mod journal;
 mod lane_offsets;
 mod lane_pack;
 mod memory;
 pub mod messages;
-pub mod mutant;
 mod parking;
 pub mod partition;
 pub mod registry;

@@ -49,13 +49,10 @@ mod trim;
 
 pub use checkpoint::LoadError;
 pub use counts::{LaneCounts, QueueCounts, Totals};
-#[doc(hidden)]
 pub use dormant::LaneSizes;
-#[doc(hidden)]
 pub use messages::{GroupShare, QueuePool};
 pub use messages::{MessageCounts, MessageTables, MessageView};
 pub use query::{GroupView, LaneView};
-#[doc(hidden)]
 pub use ranking::StuckRanking;
 pub use scan::{LaneScan, Visit};
 

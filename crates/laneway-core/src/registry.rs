@@ -1,7 +1,6 @@
 //! Small replicated key-value tables in the catalog. Protocol adapters keep their metadata there, in their
 //! own format.
 
-#[doc(hidden)]
 pub mod tables;
 
 use bytes::Bytes;

@@ -81,10 +81,8 @@ pub enum Reply {
     /// Of a split.
     Split(SplitReply),
     /// Of an action on the head of a lane.
-    #[doc(hidden)]
     Intervened(Intervened),
     /// Of a command of the state store.
-    #[doc(hidden)]
     State(crate::state::StateReply),
 }
 
@@ -332,7 +330,6 @@ pub enum StoreChange {
         window_seconds: u64,
     },
     /// [`Self::LaneDropped`] for each of the dormant lanes that a split moved, which may be millions.
-    #[doc(hidden)]
     LanesDropped(crate::lane_offsets::LaneOffsets),
 }
 
@@ -356,18 +353,13 @@ pub enum Effect {
     /// The number of messages that a message queue can deliver may have changed.
     MessagesReady { queue: QueueId },
     /// The job or workflow with this id has ended, or the workflow has parked.
-    #[doc(hidden)]
     Ended(u128),
     /// An attempt of the job with this id has failed, with the start of this error.
-    #[doc(hidden)]
     AttemptFailed(u128, Box<str>),
     /// Any dormant lane of the queue may have become claimable by the group.
-    #[doc(hidden)]
     DormantReady { queue: QueueId, group: String },
     /// The job with this id has started, or has a new progress or log.
-    #[doc(hidden)]
     JobChanged(u128),
     /// The job with this id has more output.
-    #[doc(hidden)]
     JobEmitted(u128),
 }

@@ -58,13 +58,10 @@ pub enum RowKey {
     /// A lane queue's controls, or a lane's failures.
     Controls(ControlKey),
     /// A message that only one consumer group receives.
-    #[doc(hidden)]
     Addressee(LaneId, Offset),
     /// A row of the state store.
-    #[doc(hidden)]
     State(StateKey),
     /// Dormant lanes of a queue in one slot, from this id on.
-    #[doc(hidden)]
     LanePack(QueueId, LaneId),
 }
 
@@ -104,13 +101,10 @@ pub enum Row {
     /// Of [`RowKey::Controls`].
     Controls(ControlRow),
     /// Of [`RowKey::Addressee`]: the name of the group.
-    #[doc(hidden)]
     Addressee(String),
     /// Of [`RowKey::State`].
-    #[doc(hidden)]
     State(StateRow),
     /// Of [`RowKey::LanePack`].
-    #[doc(hidden)]
     LanePack(Box<LanePack>),
 }
 

@@ -45,19 +45,13 @@ mod warning;
 mod workflows;
 
 pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
-#[doc(hidden)]
 pub use aws::aws_actions;
 pub use browser::Origin;
-#[doc(hidden)]
 pub use config::HttpConfig;
 pub use config::SqsSettings;
 pub use fuzz::{FUZZ_ROUTES, fuzz_body};
 pub use released::{HttpOptions, HttpSettings, serve, serve_with};
-#[doc(hidden)]
 pub use server::listener::{Listener, serve_gateway};
-#[doc(hidden)]
 pub use server::standby::serve_standby;
-#[doc(hidden)]
 pub use sns::settings::{check_subscription_attributes, check_topic_attributes};
-#[doc(hidden)]
 pub use sqs::settings::check_sqs_fields;

@@ -80,10 +80,8 @@ pub struct HttpSettings {
     /// Bytes of all responses that are being built or sent at one time. Default 256 MiB.
     pub responses_bytes_max: usize,
     /// A budget that is shared with webhooks. It replaces `responses_bytes_max`.
-    #[doc(hidden)]
     pub shared_responses: Option<ResponseBudget>,
     /// Sockets beyond `connections_max`, for probes and for requests that wait. Default 64.
-    #[doc(hidden)]
     pub overflow_connections_max: usize,
     /// Origins whose pages may call the node from a browser. Default: none.
     pub allowed_origins: Vec<Origin>,
@@ -96,10 +94,8 @@ pub struct HttpSettings {
     /// The certificates whose expiry the metrics report.
     pub certificates: Option<Arc<Certificates>>,
     /// Counts the log lines that the process could not write, for the metrics.
-    #[doc(hidden)]
     pub dropped_log_lines: fn() -> u64,
     /// `/readyz` fails while this file exists, which is while `laneway dev --apply` is at work.
-    #[doc(hidden)]
     pub not_ready_while: Option<PathBuf>,
     /// What `/api/v1/security` reports.
     pub security_warnings: Vec<SecurityWarning>,
@@ -107,7 +103,6 @@ pub struct HttpSettings {
     pub webhook_addresses: AddressPolicy,
     pub sqs: SqsSettings,
     /// Serves `/v1/topics` and the SNS API. Default: those are refused.
-    #[doc(hidden)]
     pub topics: Option<Topics>,
 }
 

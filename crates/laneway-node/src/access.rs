@@ -85,7 +85,6 @@ impl Access {
     }
 
     /// Like [`Self::derive_key`], from each of the node's master keys.
-    #[doc(hidden)]
     pub fn derive_keys(&self, label: &str) -> Vec<[u8; 32]> {
         let masters = self.keyring.master_keys().iter();
         masters

@@ -8,7 +8,6 @@ mod lanes;
 mod observe;
 mod placement;
 pub(crate) mod stuck;
-#[doc(hidden)]
 pub mod times;
 mod traces;
 pub mod triage;

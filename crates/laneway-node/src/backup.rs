@@ -33,11 +33,9 @@ const AUTHENTICATION: &str = "authentication";
 /// Among a backup's settings from feature level 4 on. Releases 0.2 and 0.3 print a setting that they do not
 /// know as one that the backup needs, so the key is worded for that. A new format version would instead break
 /// their `ctl backup create`.
-#[doc(hidden)]
 pub const FEATURE_LEVEL: &str = "a newer release of Laneway, with feature level";
 
 /// Why this release cannot restore the backup, if a newer one wrote it.
-#[doc(hidden)]
 pub fn too_new(header: &BackupHeader) -> Option<String> {
     let latest = FeatureLevel::LATEST;
     let (_, level) = header.settings.iter().find(|(key, _)| key == FEATURE_LEVEL)?;

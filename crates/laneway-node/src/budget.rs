@@ -18,14 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use self::connections::ConnectionCharge;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::memory::{Cap, Class, MemoryAccount, MemoryKind, MemoryPlan, READ_BYTES_MIN, Reservation, Size};
 use crate::routing::RouteError;
 
 /// A request is in memory as its bytes, as what is parsed from them, and as a log entry.
-#[doc(hidden)]
 pub const REQUEST_COPIES: u64 = 3;
 
 /// Until a response is encoded, its payloads are in memory as they were read and as its text.
@@ -63,7 +61,6 @@ impl ResponseBudget {
     }
 
     /// The same budget, whose charges also count in `memory` as `kind`.
-    #[doc(hidden)]
     #[must_use]
     pub fn charged_to(&self, memory: &MemoryAccount, kind: MemoryKind) -> Self {
         Self::of(Arc::clone(&self.0.cap), memory.clone(), kind)
@@ -94,13 +91,11 @@ impl ResponseBudget {
     }
 
     /// The size of the budget.
-    #[doc(hidden)]
     pub fn capacity_bytes(&self) -> u64 {
         self.0.cap.bytes_max
     }
 
     /// Charges memory that is already in use.
-    #[doc(hidden)]
     pub fn charge(&self, bytes: u64) -> Charge {
         let mut held = self
             .0
@@ -141,7 +136,6 @@ pub struct Charge {
 
 impl Charge {
     /// Fails as overloaded if the budget is full and its request has reserved nothing.
-    #[doc(hidden)]
     pub fn check_room(&self) -> Result<(), RequestError> {
         if self.was_reserved || self.held.room().min(self.held.cap_room()) >= READ_BYTES_MIN {
             return Ok(());

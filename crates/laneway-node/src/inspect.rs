@@ -99,7 +99,6 @@ impl Inspector {
     }
 
     /// The kinds and names of the queues that the caller may list, from this node's replica of the catalog.
-    #[doc(hidden)]
     pub fn listable_queues(&self, caller: &Principal) -> BTreeMap<QueueId, (Kind, String)> {
         let scope = Scope {
             caller,
@@ -112,7 +111,6 @@ impl Inspector {
     }
 
     /// When the oldest queue of the scope or the cluster was created. No earlier figure can be missing.
-    #[doc(hidden)]
     pub fn first_created(&self, scope: Option<Scope<'_>>) -> Option<WallTime> {
         let all =
             self.local_members(|kind, project, name| scope.is_none_or(|it| it.includes(kind, project, name)));

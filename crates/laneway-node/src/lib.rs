@@ -29,28 +29,23 @@
 
 pub mod access;
 mod api;
-#[doc(hidden)]
 pub mod background;
 pub mod backup;
-#[doc(hidden)]
 pub mod bounded_json;
 pub mod budget;
 mod cluster;
 pub mod controls;
 mod dead_letters;
-#[doc(hidden)]
 pub mod dev;
 mod encryption;
 pub mod growth;
 mod hash;
 mod identity;
 pub mod inspect;
-#[doc(hidden)]
 pub mod internal;
 mod lanes;
 mod level_file;
 mod local_node;
-#[doc(hidden)]
 pub mod memory;
 pub mod messages;
 mod node;

@@ -63,7 +63,6 @@ pub(crate) mod workflows;
 
 pub use error::{Error, ErrorCode, SettleError};
 pub use laneway_core::ids::MessageId;
-#[doc(hidden)]
 pub use laneway_core::messages::TopicSource;
 pub use laneway_core::messages::{
     BATCH_MESSAGES_MAX, Backoff, DeadLetterPolicy, DedupScope, MessageState, NewQueue, NewRedrive,
@@ -177,7 +176,6 @@ impl Messages {
     }
 
     /// Begins the names of the attributes that a dead letter gains.
-    #[doc(hidden)]
     pub fn attribute_prefix(&self) -> &str {
         &self.replicas.settings.attribute_prefix
     }

@@ -97,7 +97,6 @@ impl Node {
     /// Returns when all partitions are recovered; they may still be electing (see [`Node::readiness`]).
     /// Errors: nothing was changed when the data directory is refused. Damaged data of one of three or more
     /// nodes is no error: it is moved aside, and the node gets everything from the others.
-    #[doc(hidden)]
     pub fn open(
         config: NodeConfig,
         mut seams: Seams,
@@ -125,19 +124,16 @@ impl Node {
     }
 
     /// Replays and bulk tasks for every kind of queue.
-    #[doc(hidden)]
     pub fn dead_letter_service(&self) -> &DeadLetters {
         &self.inner.dead_letters
     }
 
     /// KV entries, locks, timers and streams.
-    #[doc(hidden)]
     pub fn state(&self) -> StateStore<'_> {
         StateStore(&self.inner.state)
     }
 
     /// Messages that are sent at set times.
-    #[doc(hidden)]
     pub fn schedules(&self) -> &Schedules {
         &self.inner.schedules
     }
@@ -160,7 +156,6 @@ impl Node {
     }
 
     /// The archive's status and fence, and what its archiver needs.
-    #[doc(hidden)]
     pub fn archive(&self) -> &Archiving {
         &self.inner.archive
     }
@@ -183,7 +178,6 @@ impl Node {
     }
 
     /// Supervises the node's background tasks, and those of the protocol adapters.
-    #[doc(hidden)]
     pub fn background(&self) -> &Runner {
         &self.inner.background
     }
@@ -305,7 +299,6 @@ impl Node {
     }
 
     /// For tests of the log's cache.
-    #[doc(hidden)]
     pub fn wal(&self) -> &Wal {
         &self.inner.replicas.wal
     }

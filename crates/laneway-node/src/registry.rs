@@ -8,7 +8,6 @@ use std::time::Duration;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::VALUE_BYTES_MAX;
-#[doc(hidden)]
 pub use laneway_core::registry::tables;
 pub use laneway_core::registry::{Entry, Table, Write, WriteError};
 use laneway_replica::Replicas;
@@ -57,14 +56,12 @@ impl Registry {
     }
 
     /// The keys that changed after revision `from`, up to revision `to`. On `None`, read the whole table.
-    #[doc(hidden)]
     pub fn changes(&self, table: Table, from: u64, to: u64) -> Option<Vec<u128>> {
         self.router.replicas.catalog.registry_changes(table, from, to)
     }
 
     /// Why this node cannot store anything now: it is fenced, or reaches no leader of the catalog or of any
     /// partition.
-    #[doc(hidden)]
     pub fn outage(&self) -> Option<String> {
         let router = &self.router;
         let fence = router.replicas.catalog.fence();
@@ -82,7 +79,6 @@ impl Registry {
     }
 
     /// Whether this node is fenced or outside the cluster, so that waiting will not end its outage.
-    #[doc(hidden)]
     pub fn is_outside_cluster(&self) -> bool {
         self.router.outsider_refusal().is_some() || self.router.replicas.catalog.fence().is_some()
     }

@@ -106,7 +106,6 @@ impl Node {
     }
 
     /// Like [`Node::start_with`], on the given seams.
-    #[doc(hidden)]
     pub async fn start_on_with(
         options: NodeOptions,
         settings: NodeSettings,

@@ -19,7 +19,6 @@ mod status;
 mod table;
 mod tls;
 
-#[doc(hidden)]
 pub use {
     database::Database,
     error::Error,

@@ -36,7 +36,6 @@ pub async fn run_blocking<T: Send + 'static>(
 }
 
 /// Like [`run_blocking`], for a short read that a request starts. `work` must not wait for other work.
-#[doc(hidden)]
 pub async fn read_blocking<T: Send + 'static>(
     vfs: &dyn Vfs,
     work: impl FnOnce() -> T + Send + 'static,
@@ -45,7 +44,6 @@ pub async fn read_blocking<T: Send + 'static>(
 }
 
 /// Like [`read_blocking`], for reports, searches and backups, which must not delay consumers.
-#[doc(hidden)]
 pub async fn scan_blocking<T: Send + 'static>(
     vfs: &dyn Vfs,
     work: impl FnOnce() -> T + Send + 'static,

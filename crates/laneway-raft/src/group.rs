@@ -193,7 +193,6 @@ impl Group {
     ///
     /// A plain function, because the body of an `async fn` is compiled in each crate that awaits it, and this
     /// one holds openraft's core.
-    #[doc(hidden)]
     pub fn open_with(
         options: GroupOptions,
         wal: Wal,
@@ -394,7 +393,6 @@ impl Group {
 
     /// Like [`Self::propose`], but returns `false` if it rejects the proposal because `term` is ending. Its
     /// [`FsmMsg::ProposalFailed`] may come after the change of leadership, too late to be of use.
-    #[doc(hidden)]
     pub fn try_propose(&self, term: u64, proposal: u64, body: Bytes) -> bool {
         // A transfer clears its term after the change of leadership, so this is read first.
         let is_ending = *self.inner.ending_term.lock() == Some(term);
@@ -444,7 +442,6 @@ impl Group {
     }
 
     /// Whether this replica leads, needs other voters, and yields or has heard no quorum for `limit`.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_lost_quorum(&self, limit: Duration) -> bool {
         self.inner.timers.has_lost_quorum(&self.inner.raft, limit)
@@ -452,7 +449,6 @@ impl Group {
 
     /// Whether this replica has heard from its leader, but not within `limit`. It still names that leader
     /// until another campaigns with a quorum's support.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_lost_leader(&self, limit: Duration) -> bool {
         let metrics = self.inner.raft.metrics();
@@ -462,7 +458,6 @@ impl Group {
 
     /// A leader that *yields* sends no heartbeats and rejects proposals, so the other voters elect a
     /// successor if they can. Unlike stepping down, this needs no disk, and can be undone within the term.
-    #[doc(hidden)]
     pub fn set_yielding(&self, is_yielding: bool) {
         self.inner.timers.set_yielding(is_yielding);
     }

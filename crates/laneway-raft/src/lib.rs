@@ -37,7 +37,6 @@ mod force;
 mod format;
 mod fsm;
 mod group;
-#[doc(hidden)]
 pub mod internal;
 mod log_store;
 mod machine;

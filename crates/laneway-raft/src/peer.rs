@@ -107,7 +107,6 @@ pub trait PeerService: Send + Sync + 'static {
     fn reverted(&self, raft_id: u64, reason: String);
 
     /// True while a restored node may still discard its data and cluster id. It rejects all peers meanwhile.
-    #[doc(hidden)]
     fn is_undecided(&self) -> bool {
         false
     }
@@ -193,7 +192,6 @@ impl Peers {
     }
 
     /// As [`Peers::start_with_levels`], and limits the requests of a connection to `window_bytes`.
-    #[doc(hidden)]
     pub async fn start_sized(
         transport: Arc<dyn PeerTransport>,
         options: PeerOptions,
@@ -230,14 +228,12 @@ impl Peers {
     }
 
     /// Why the connections can no longer be relied on, if one of their tasks has died. The node must stop.
-    #[doc(hidden)]
     #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.inner.failure.get().map(String::as_str)
     }
 
     /// The calls and appends that this node has sent to all its peers.
-    #[doc(hidden)]
     pub fn requests_sent(&self) -> u64 {
         self.inner.requests.load(Ordering::Relaxed)
     }

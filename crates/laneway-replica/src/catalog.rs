@@ -29,7 +29,6 @@ use crate::position::At;
 
 pub(crate) use actor::RunningCatalog;
 pub use growth::{GROWTH_TABLE, stored_growth};
-#[doc(hidden)]
 pub use progress::Progress;
 
 /// The catalog as the rest of the node sees it.
@@ -121,7 +120,6 @@ impl CatalogHandle {
     }
 
     /// The applied index and the machine's digest at that index. Only the actor sees both at one moment.
-    #[doc(hidden)]
     pub async fn digest(&self) -> Result<(u64, u64), RequestError> {
         let (reply, digest) = oneshot::channel();
         if !self.cast(Msg::Custom(reply)) {

@@ -21,18 +21,15 @@ mod driver;
 pub mod error;
 mod fence;
 mod hold;
-#[doc(hidden)]
 pub mod internal;
 pub mod journal;
 mod level;
 mod load;
 mod maintenance;
-#[doc(hidden)]
 pub mod memory;
 pub mod metrics;
 mod open_error;
 pub mod options;
-#[doc(hidden)]
 pub mod pack_counts;
 pub mod partition;
 pub mod position;

@@ -6,7 +6,6 @@
 
 mod fullness;
 mod plan;
-#[doc(hidden)]
 pub mod policy;
 mod queue;
 pub(crate) mod shares;

@@ -17,12 +17,10 @@ pub struct NodeSettings {
     /// The largest forward clock jump, downtime included, that needs no confirmation, in ms. 0 accepts any.
     pub clock_jump_ms_max: u64,
     /// Stamps follow an accepted forward jump at once, instead of slewing. For `laneway dev`.
-    #[doc(hidden)]
     pub follows_clock_jumps: bool,
     /// The key that API keys and other secrets derive from. The same on every node.
     pub master_key: Option<MasterKey>,
     /// Earlier master keys, newest first. What was derived from them stays valid.
-    #[doc(hidden)]
     pub old_master_keys: Vec<MasterKey>,
     /// The highest feature level that this node offers. At most [`FeatureLevel::LATEST`].
     pub feature_level_max: FeatureLevel,
@@ -33,38 +31,28 @@ pub struct NodeSettings {
     /// Messages in flight per message queue, split evenly among its partitions; beyond it receives get 429.
     pub messages_in_flight_max: u64,
     /// Log entries that a partition's leader may have in flight, from 1 to 8. Fast commits use fewer.
-    #[doc(hidden)]
     pub entries_in_flight_max: u16,
     /// The replication factor, unless the cluster has one. Without any, every node holds every partition.
     pub replicas: Option<u16>,
     /// This node's failure domain. The replicas of a partition are spread over zones.
     pub zone: Option<String>,
     /// The prefix of the attributes that a dead letter gains. Senders cannot use it. The same on every node.
-    #[doc(hidden)]
     pub attribute_prefix: String,
     /// While the catalog's leader is unreachable, trusts this node's API keys, which may lack a revocation.
-    #[doc(hidden)]
     pub trust_local_keys: bool,
     /// The total of the node's memory account, in bytes.
-    #[doc(hidden)]
     pub memory_bytes_max: u64,
-    #[doc(hidden)]
     pub process_limit: Option<ProcessLimit>,
-    #[doc(hidden)]
     pub pipeline_faults: Option<Arc<dyn crate::internal::PipelineFaults>>,
     /// The most log that this node keeps because the archive lacks it. `None` if there is no archive.
-    #[doc(hidden)]
     pub archive_hold_bytes_max: Option<u64>,
     /// Lets a partition with few changes go a minute without a checkpoint, despite `checkpoint_ms_max`.
-    #[doc(hidden)]
     pub defers_small_checkpoints: bool,
     /// How far `laneway dev` has moved the cluster's time of day. It never decreases.
-    #[doc(hidden)]
     pub clock_offset_us: Arc<std::sync::atomic::AtomicU64>,
 }
 
 impl NodeSettings {
-    #[doc(hidden)]
     pub fn memory_plan(&self) -> MemoryPlan {
         MemoryPlan::new(self.process_limit, self.memory_bytes_max)
     }

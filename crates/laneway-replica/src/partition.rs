@@ -4,7 +4,6 @@ mod apply;
 mod ask;
 mod backpressure;
 mod checkpoint;
-#[doc(hidden)]
 pub mod ends;
 mod expired;
 mod fence;
@@ -16,7 +15,6 @@ mod leadership;
 mod load;
 mod memory;
 mod messages;
-#[doc(hidden)]
 pub mod occupancy;
 mod oldest;
 mod open;
@@ -43,11 +41,9 @@ pub use crate::driver::LogPosition;
 pub use crate::open_error::OpenError;
 pub use crate::stores::Stores;
 pub use ask::{Ask, ClaimAsk, PartitionHandle, PushAsk, PushAskItem};
-#[doc(hidden)]
 pub use repeats::read_pack;
 pub use running::Running;
 pub use scan::LaneVisitor;
-#[doc(hidden)]
 pub use texts::shortened_id;
 pub use transaction::BundleAsk;
 

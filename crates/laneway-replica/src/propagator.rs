@@ -21,7 +21,6 @@ use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
 use laneway_raft::{FeatureLevel, read_blocking};
 
-#[doc(hidden)]
 pub use self::starts::starts_at;
 use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};

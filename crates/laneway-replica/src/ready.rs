@@ -8,7 +8,6 @@ use laneway_core::ids::{PartitionId, QueueId};
 use serde::{Deserialize, Serialize};
 
 /// Up to this many messages, a follower waits for its turn. Of more it learns from its log, without a notice.
-#[doc(hidden)]
 pub const FEW: usize = 8;
 
 /// Who competes for the work of a queue.
@@ -36,13 +35,11 @@ pub trait ReadySink: std::fmt::Debug + Send + Sync {
 
     /// Like [`Self::publish`], from the replica that serves the partition. `has_retry` says that one of at
     /// most [`FEW`] messages was delivered before.
-    #[doc(hidden)]
     fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize, _has_retry: bool) {
         self.publish(partition, key, count);
     }
 
     /// The entry that the leader is about to propose will bring work, so a claim could join it.
-    #[doc(hidden)]
     fn wake_early(&self, partition: PartitionId, key: &ReadyKey) {
         self.publish(partition, key, 1);
     }
@@ -53,13 +50,11 @@ pub trait ReadySink: std::fmt::Debug + Send + Sync {
     }
 
     /// The job or workflow with this id has ended, or the key is written. Returns whether another node waits.
-    #[doc(hidden)]
     fn ended(&self, _partition: PartitionId, _id: u128) -> bool {
         false
     }
 
     /// The single lanes of the queue on which long polls wait.
-    #[doc(hidden)]
     fn watched_lanes(&self, _queue: QueueId) -> Vec<Consumer> {
         Vec::new()
     }

@@ -99,12 +99,10 @@ impl Replicas {
     }
 
     /// The cluster's feature level, as far as this node knows.
-    #[doc(hidden)]
     pub fn level(&self) -> &ClusterLevel {
         &self.context.level
     }
 
-    #[doc(hidden)]
     pub fn retention_notes(&self) -> &RetentionNotes {
         &self.context.retention_notes
     }
@@ -148,7 +146,6 @@ impl Replicas {
     }
 
     /// The log that is kept for the archive.
-    #[doc(hidden)]
     pub fn hold(&self) -> &Hold {
         &self.context.hold
     }
@@ -182,7 +179,6 @@ impl Replicas {
     }
 
     /// Whether reads of some partition's payloads keep failing here, with or without a damaged file.
-    #[doc(hidden)]
     pub fn has_unreadable_payloads(&self) -> bool {
         let mut stores = self
             .partitions()
@@ -192,7 +188,6 @@ impl Replicas {
     }
 
     /// Whether disk maintenance has ended in a panic. The node must then stop.
-    #[doc(hidden)]
     pub fn has_maintenance_panicked(&self) -> bool {
         self.maintenance.has_panicked()
     }

@@ -85,7 +85,6 @@ pub struct Span {
     pub duration: Duration,
     pub error: Option<String>,
     /// The name of the job that the message is.
-    #[doc(hidden)]
     pub job: Option<String>,
 }
 

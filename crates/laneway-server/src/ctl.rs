@@ -11,7 +11,6 @@ use serde::Serialize;
 pub(crate) use apply::{Definitions, apply_at_start};
 use cluster::ClusterCommand;
 use debug::DebugCommand;
-#[doc(hidden)]
 pub use failure::{error_line, usage_error_line};
 use table::masked;
 use terminal::Exit;

@@ -20,7 +20,6 @@ pub const FILTER_VARIABLE: &str = "LANEWAY_LOG";
 
 /// Without it: our own state changes, and what others warn of; but openraft warns of races that it then
 /// handles itself, and tells of errors that it also returns.
-#[doc(hidden)]
 pub const FILTER_DEFAULT: &str = "info,openraft=off,sled=warn,ractor=warn";
 
 /// Changes the filter of the process-wide subscriber.

@@ -49,7 +49,6 @@ pub(crate) fn run_and_notify(
 
 /// For tests: runs the node that `file` describes until the sender of `stop` is dropped. SIGINT still ends
 /// the process.
-#[doc(hidden)]
 pub fn run_in_process(file: &Path, stop: oneshot::Receiver<()>) -> Result<()> {
     run_until(Setup::load(file)?, Until::Dropped(stop), &|_| ())
 }

@@ -65,26 +65,22 @@ pub fn run_with_splits(options: &RunOptions) -> Result<Report, RunError> {
 }
 
 /// Like [`run`], with three replicas on four or five nodes, while all long operations overlap.
-#[doc(hidden)]
 pub fn run_with_overlap(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Overlap)
 }
 
 /// Like [`run`], while topics fan out to queues.
-#[doc(hidden)]
 pub fn run_with_topics(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Topics)
 }
 
 /// Archives under faults, promotes a standby, and checks restores and the fence. It has a workload of its
 /// own.
-#[doc(hidden)]
 pub fn run_with_archive(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Archive)
 }
 
 /// Like [`run`], from an older feature level and through a rolling upgrade.
-#[doc(hidden)]
 pub fn run_with_upgrade(options: &RunOptions) -> Result<Report, RunError> {
     // A node restarts a background task that panics, which would hide a call above the cluster's level.
     let print = std::panic::take_hook();

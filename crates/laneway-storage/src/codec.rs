@@ -18,7 +18,6 @@ use serde::de::DeserializeOwned;
 
 pub use catalog::{decode_catalog_entry, encode_catalog_entry};
 pub use checksum::checksum;
-#[doc(hidden)]
 pub use entry::encode_entry_from;
 pub use entry::{ENTRY_HEADER_BYTES, Origin, decode_entry, decode_split, encode_entry};
 pub use envelope::{Attribute, DeadLetterInfo, Envelope};

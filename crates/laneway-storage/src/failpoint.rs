@@ -43,14 +43,12 @@ pub const DEDUP: Steps = steps!("dedup");
 pub const IDENTITY: Steps = steps!("identity");
 
 /// An index file, or their list.
-#[doc(hidden)]
 pub const INDEX: Steps = steps!("index");
 
 /// A checkpoint's manifest.
 pub const MANIFEST: Steps = steps!("manifest");
 
 /// The delta that replaces a checkpoint's deltas.
-#[doc(hidden)]
 pub const MERGE: Steps = steps!("merge");
 
 /// The list of a snapshot's files, on the sender or the receiver.

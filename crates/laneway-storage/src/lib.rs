@@ -31,10 +31,8 @@ mod version;
 pub mod vfs;
 pub mod wal;
 
-#[doc(hidden)]
 pub use allocator::{ask_threads_to_release, release_free_pages, release_if_asked};
 pub use backlog::check_backlog_bytes;
-#[doc(hidden)]
 pub use buffer::Buffer;
 pub use damage::{DamagedFile, ScrubCursor};
 pub use log_limit::LogLimit;

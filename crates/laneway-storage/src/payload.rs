@@ -52,7 +52,6 @@ pub use evacuate::{CompactReport, EvacuateReport};
 pub use export::ExportReport;
 use index::{FileId, Index};
 use read::OpenFiles;
-#[doc(hidden)]
 pub use read::PayloadReader;
 
 /// Limits of a payload store.

@@ -285,7 +285,6 @@ impl Wal {
     }
 
     /// The part of [`Self::bytes_queued`] that the writer has begun to write.
-    #[doc(hidden)]
     pub fn bytes_started(&self) -> u64 {
         self.handle.shared.counters.bytes_started.load(Ordering::Relaxed)
     }

@@ -93,7 +93,6 @@ impl Certificates {
     }
 
     /// [`Self::watch`], which passes each repeated failure to `report`.
-    #[doc(hidden)]
     pub async fn watch_reporting(self: Arc<Self>, report: fn(&FileError)) {
         let (mut failures, mut logged) = (0_u32, None);
         loop {

@@ -26,7 +26,6 @@ mod fan_out;
 mod filter;
 mod footprint;
 mod ids;
-#[doc(hidden)]
 pub mod internal;
 mod janitor;
 mod lanes;

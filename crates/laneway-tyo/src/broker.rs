@@ -29,9 +29,7 @@ pub struct Options {
     pub auth: AuthSettings,
     pub tls: Acceptor,
     /// Memory for frames, events and chunks that are not yet stored.
-    #[doc(hidden)]
     pub buffers_bytes_max: usize,
-    #[doc(hidden)]
     pub shutdown_timeout: Duration,
 }
 

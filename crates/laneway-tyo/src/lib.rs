@@ -20,7 +20,6 @@ mod error;
 mod fields;
 mod health;
 mod ids;
-#[doc(hidden)]
 pub mod internal;
 mod management;
 mod metrics;

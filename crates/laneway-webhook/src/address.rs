@@ -84,7 +84,6 @@ impl AddressPolicy {
 
     /// Blocks an address that this node listens on, even if it is allowed: a request from there would count
     /// as local.
-    #[doc(hidden)]
     pub fn deny_listener(&mut self, listen: SocketAddr) {
         self.listeners.push(listen);
     }

@@ -58,7 +58,6 @@ impl Dispatcher {
         Self::start_with(node, Options::new(policy))
     }
 
-    #[doc(hidden)]
     pub fn start_with(node: Node, options: Options) -> Self {
         let (stop, stopped) = oneshot::channel();
         let outbound = Outbound::new(&options);
@@ -70,7 +69,6 @@ impl Dispatcher {
     }
 
     /// Sends other requests within this dispatcher's limits, for as long as it runs.
-    #[doc(hidden)]
     pub fn outbound(&self) -> Outbound {
         self.outbound.clone()
     }

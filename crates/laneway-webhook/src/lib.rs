@@ -15,7 +15,6 @@ mod backoff;
 mod breaker;
 mod dispatcher;
 mod headers;
-#[doc(hidden)]
 pub mod internal;
 mod outbound;
 mod report;

@@ -54,7 +54,6 @@ impl CatalogMachine {
     }
 
     /// Whether [`AccessCommand::LimitPerProject`] was applied.
-    #[doc(hidden)]
     pub fn limits_audit_per_project(&self) -> bool {
         self.tables.access.contains_key(&AccessRowKey::LimitPerProject)
     }

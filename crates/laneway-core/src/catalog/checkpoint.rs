@@ -43,7 +43,6 @@ pub enum CatalogRowKey {
     /// A lane queue's controls.
     Controls(QueueId),
     /// Whether a lane queue parks.
-    #[doc(hidden)]
     Parking(QueueId),
 }
 
@@ -75,7 +74,6 @@ pub enum CatalogRow {
     /// Of [`CatalogRowKey::Controls`].
     Controls(ControlsRow),
     /// Of [`CatalogRowKey::Parking`].
-    #[doc(hidden)]
     Parking(ParkingRow),
 }
 

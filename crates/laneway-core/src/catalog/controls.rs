@@ -38,7 +38,6 @@ impl CatalogMachine {
     }
 
     /// Whether a message of this lane queue that spends its retries parks its lane.
-    #[doc(hidden)]
     pub fn parks(&self, queue: QueueId) -> bool {
         self.tables.parking.get(&queue).is_some_and(|row| row.parks)
     }

@@ -53,7 +53,6 @@ impl CatalogTables {
     }
 }
 
-#[doc(hidden)]
 impl CatalogMachine {
     /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the
     /// last call.

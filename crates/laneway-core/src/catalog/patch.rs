@@ -88,7 +88,6 @@ impl SettingsPatch {
 
     /// The patch to merge for a `configure` that replaces the settings. It resets every omitted option except
     /// encryption, which only a request that names it turns off.
-    #[doc(hidden)]
     #[must_use]
     pub fn into_replacement(self) -> Self {
         Self {

@@ -13,7 +13,6 @@ use crate::messages::{AdminAction, Queue, QueueAction};
 
 impl CatalogMachine {
     /// Whether a queue of either kind has this id.
-    #[doc(hidden)]
     pub fn has_queue(&self, id: QueueId) -> bool {
         self.queue_by_id(id).is_some() || self.messages().queue(id).is_some()
     }

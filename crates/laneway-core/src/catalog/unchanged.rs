@@ -9,7 +9,6 @@ use crate::settings::QueueSettings;
 
 impl CatalogMachine {
     /// The reply to a command that asks for what is already so. `None` if it has to be applied.
-    #[doc(hidden)]
     pub fn reply_if_unchanged(&self, command: &CatalogCommand) -> Option<CatalogReply> {
         if let CatalogCommand::Configure { name, patch, merge } = command {
             let row = self.queue(name).filter(|row| row.listed)?;

@@ -78,12 +78,10 @@ pub enum AdminAction {
     Change(QueueId, QueueAction),
     /// Returns the queue for a topic's undeliverable copies, and creates it if needed.
     /// Needs feature level 10.
-    #[doc(hidden)]
     KeepFailedCopies(TopicSource),
 }
 
 /// A topic, as the source of an implicit dead-letter queue.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicSource {
     pub project: String,
@@ -108,18 +106,14 @@ pub enum QueueAction {
     PauseSubscription(ResourceId, bool),
     Unsubscribe(ResourceId),
     /// Like `StartRedrive`, but moves only dead letters. Needs feature level 3.
-    #[doc(hidden)]
     StartDeadLetterRedrive(NewRedrive, RedriveEstimate, OnExpired),
     /// Gives a queue without a dead-letter queue one for the jobs that fail at their own limit. Needs feature
     /// level 9.
-    #[doc(hidden)]
     KeepDeadJobs,
     /// Like `Subscribe`, but the webhook starts paused. Needs feature level 10.
-    #[doc(hidden)]
     SubscribePaused(NewSubscription),
     /// Deletes an implicit dead-letter queue that the proposer has found empty, unless something uses it by
     /// now. Needs feature level 10.
-    #[doc(hidden)]
     DeleteOrphan,
 }
 
@@ -174,7 +168,6 @@ pub enum AdminError {
     IdempotencyMismatch,
     #[error("too many idempotency keys are remembered; retry later or without a key")]
     IdempotencyFull,
-    #[doc(hidden)]
     #[error("a queue can have at most {EXCEPTIONS_MAX} pauses and limits of single groups")]
     ExceptionsFull,
 }
@@ -187,7 +180,6 @@ pub enum AdminKey {
     /// The reply to an idempotency key.
     Reply(u128),
     /// Present while the queue has an unfinished redrive that `StartDeadLetterRedrive` started.
-    #[doc(hidden)]
     OnExpired(QueueId),
 }
 
@@ -201,6 +193,5 @@ pub enum AdminRow {
         expires: WallTime,
         reply: AdminReply,
     },
-    #[doc(hidden)]
     OnExpired(OnExpired),
 }

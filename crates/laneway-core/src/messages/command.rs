@@ -33,33 +33,24 @@ pub enum MessageCommand {
         operation: Operation,
     },
     /// Needs feature level 4.
-    #[doc(hidden)]
     Workflow(WorkflowCommand),
     /// Needs feature level 5.
-    #[doc(hidden)]
     DeleteRecords(DeleteRecords),
     /// Needs feature level 5.
-    #[doc(hidden)]
     PackJobs(Vec<NewPack>),
     /// Needs feature level 7.
-    #[doc(hidden)]
     PackDormant(PackDormant),
     /// Leaves it to the leader's memory account to limit the records of jobs. Needs feature level 8.
-    #[doc(hidden)]
     RaiseRecordLimits,
     /// From now on, a dormant job that is cancelled by its id stays dormant, and messages that were deleted
     /// unread do not count towards the limits on delivery records. Needs feature level 9.
-    #[doc(hidden)]
     FreeCancels,
     /// Needs feature level 9.
-    #[doc(hidden)]
     StorePacks(Vec<NewRecordPack>),
     /// Needs feature level 9.
-    #[doc(hidden)]
     DeletePacked(PackedEntries),
     /// From now on, a job's record lasts as long as its dead letter, and retention deletes no job that has
     /// not ended. Needs feature level 10.
-    #[doc(hidden)]
     KeepJobs,
 }
 
@@ -190,25 +181,20 @@ pub enum Operation {
     FinishBatch(FinishBatch),
     Transfer(Vec<Transfer>),
     /// Like `HoldV2`, but skips messages that were sent straight to the queue. Needs feature level 3.
-    #[doc(hidden)]
     HoldDeadLetters {
         redrive: ResourceId,
         through: Position,
     },
     /// Like `Import`, but rejects expired messages, so that their source keeps them. Needs feature level 3.
-    #[doc(hidden)]
     ImportUnexpired(Import),
     /// Like `Hold`, but numbers the batch by the entry's wall time. Needs feature level 3.
-    #[doc(hidden)]
     HoldV2 {
         redrive: ResourceId,
         through: Position,
     },
     /// An operator's actions on single messages. Needs feature level 3.
-    #[doc(hidden)]
     Intervene(Vec<(Position, MessageAction)>),
     /// Needs feature level 3.
-    #[doc(hidden)]
     Control(ControlOp),
 }
 

@@ -55,7 +55,6 @@ pub fn dead_letter_group(source: QueueId, group: &str) -> String {
 
 impl SendLane {
     /// The lane that takes the messages.
-    #[doc(hidden)]
     pub fn name(&self) -> LaneName {
         let dead_letters = || {
             let (source, group) = self.group.strip_prefix(DEAD_LETTER_PREFIX)?.split_once(':')?;
@@ -76,13 +75,11 @@ pub fn id_tag(id: MessageId) -> u64 {
 }
 
 impl LaneName {
-    #[doc(hidden)]
     pub fn is_scheduled(&self) -> bool {
         self.group == SCHEDULED_GROUP
     }
 
     /// The reverse of [`lane_group`].
-    #[doc(hidden)]
     pub fn priority_and_key(&self) -> (u8, &str) {
         match self.group.as_bytes() {
             [0, digit @ b'1'..=b'9', ..] => (digit - b'0', &self.group[2..]),
@@ -94,7 +91,6 @@ impl LaneName {
 
 impl Delivery {
     /// When a scheduled message is due. Its record keeps that in `first_received`, and its id tag in `nonce`.
-    #[doc(hidden)]
     pub fn due(&self) -> Option<WallTime> {
         (self.state == SCHEDULED).then_some(self.first_received)
     }
@@ -194,7 +190,6 @@ impl LaneChoice {
 }
 
 impl Operation {
-    #[doc(hidden)]
     pub fn as_send(&self) -> Option<&SendBatch> {
         let (Self::Send(send) | Self::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..))) =
             self

@@ -71,7 +71,6 @@ impl Settings {
     }
 }
 
-#[doc(hidden)]
 impl Queue {
     /// The groups whose own limit replaces [`Self::key_limit`], by name.
     pub fn group_limits(&self) -> impl Iterator<Item = (&str, Limit)> {
@@ -99,7 +98,6 @@ impl Queue {
     }
 }
 
-#[doc(hidden)]
 impl QueuePatch {
     /// A limit that is not set removes the exception. Like `perKey`, one that is makes the queue take groups.
     pub fn set_group_limit(&mut self, group: &str, limit: Limit) {

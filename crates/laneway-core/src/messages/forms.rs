@@ -114,7 +114,6 @@ impl ReceivePlan {
     }
 }
 
-#[doc(hidden)]
 impl Operation {
     pub fn is_receive(&self) -> bool {
         matches!(self, Self::Receive(_) | Self::Control(receive_op!()))

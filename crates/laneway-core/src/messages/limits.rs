@@ -107,19 +107,16 @@ impl Limit {
 }
 
 impl Queue {
-    #[doc(hidden)]
     pub fn is_encrypted(&self) -> bool {
         self.has(Flag::Encrypted)
     }
 
     /// Whether a standard queue accepts a `groupId`.
-    #[doc(hidden)]
     pub fn takes_groups(&self) -> bool {
         self.has(Flag::Keys) || self.has(Flag::FairGroups)
     }
 
     /// The limit that all partitions share.
-    #[doc(hidden)]
     pub fn limit(&self) -> Limit {
         Limit {
             rate: self.rate(Setting::RATE, Setting::BURST),
@@ -127,7 +124,6 @@ impl Queue {
         }
     }
 
-    #[doc(hidden)]
     pub fn key_limit(&self) -> Limit {
         Limit {
             rate: self.rate(Setting::KEY_RATE, Setting::KEY_BURST),
@@ -140,7 +136,6 @@ impl Queue {
     }
 
     /// Whether a receive depends on what other partitions hold, so that it needs a grant.
-    #[doc(hidden)]
     pub fn needs_grants(&self) -> bool {
         self.has(Flag::Priorities) || self.limit().is_set()
     }
@@ -163,7 +158,6 @@ impl Queue {
 }
 
 impl QueuePatch {
-    #[doc(hidden)]
     pub fn set_limits(&mut self, queue: Limit, per_key: Option<Limit>) {
         self.set(Setting::RATE, queue.rate);
         self.set(Setting::BURST, queue.rate.and_then(|rate| rate.burst));

@@ -133,12 +133,10 @@ impl SettingValue for Park {
 }
 
 impl Queue {
-    #[doc(hidden)]
     pub fn get<T: SettingValue>(&self, setting: Setting<T>) -> Option<T> {
         T::parse(self.settings.metadata.get(setting.0)?)
     }
 
-    #[doc(hidden)]
     pub fn has(&self, flag: Flag) -> bool {
         self.settings.metadata.contains_key(flag.key())
     }
@@ -146,32 +144,27 @@ impl Queue {
 
 impl QueuePatch {
     /// `None` removes the setting.
-    #[doc(hidden)]
     pub fn set<T: SettingValue>(&mut self, setting: Setting<T>, value: Option<T>) {
         self.metadata.insert(setting.0.to_owned(), value.map(T::text));
     }
 
-    #[doc(hidden)]
     pub fn set_flag(&mut self, flag: Flag, is_on: bool) {
         self.metadata
             .insert(flag.key().to_owned(), is_on.then(|| "true".to_owned()));
     }
 
     /// `None` if the patch leaves the setting as it is, and `Some(None)` if it removes it.
-    #[doc(hidden)]
     pub fn get<T: SettingValue>(&self, setting: Setting<T>) -> Option<Option<T>> {
         Some(self.metadata.get(setting.0)?.as_deref().and_then(T::parse))
     }
 
     /// `None` if the patch leaves the flag as it is.
-    #[doc(hidden)]
     pub fn flag(&self, flag: Flag) -> Option<bool> {
         self.metadata.get(flag.key()).map(Option::is_some)
     }
 
     /// The feature level and the name of each setting that the patch gives a value. Removing one needs no
     /// level.
-    #[doc(hidden)]
     pub fn required_levels(&self) -> Vec<(u16, &'static str)> {
         let is_set = |key: &str| self.metadata.get(key).is_some_and(Option::is_some);
         let rows = LEVELS.iter().filter(|(key, _)| is_set(key));

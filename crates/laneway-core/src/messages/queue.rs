@@ -132,12 +132,10 @@ pub struct DeadLetterPolicy {
 
 impl DeadLetterPolicy {
     /// The `receives_max` of a policy that the broker has added. No client can set it.
-    #[doc(hidden)]
     pub const UNLIMITED: u32 = u32::MAX;
 
     /// Whether the broker added it, only to keep the jobs that fail at their own limit. Needs feature
     /// level 9.
-    #[doc(hidden)]
     pub fn is_implicit(&self) -> bool {
         self.receives_max == Self::UNLIMITED
     }
@@ -185,7 +183,6 @@ impl Default for Settings {
 
 impl Settings {
     /// The policy that a user has set. [`Self::dead_letter`] also says where failed jobs go without one.
-    #[doc(hidden)]
     pub fn dead_letter_policy(&self) -> Option<&DeadLetterPolicy> {
         self.dead_letter.as_ref().filter(|policy| !policy.is_implicit())
     }
@@ -226,13 +223,11 @@ pub struct QueuePatch {
 
 impl QueuePatch {
     /// Switches parking on or off.
-    #[doc(hidden)]
     pub fn set_parks(&mut self, parks: bool) {
         self.set(Setting::ON_EXHAUSTED, parks.then_some(Park));
     }
 
     /// `None` if the patch leaves parking as it is.
-    #[doc(hidden)]
     pub fn parks(&self) -> Option<bool> {
         Some(self.get(Setting::ON_EXHAUSTED)?.is_some())
     }
@@ -267,7 +262,6 @@ impl Queue {
 
     /// Whether an exhausted message stays at the head of its group, instead of moving to the dead-letter
     /// queue.
-    #[doc(hidden)]
     pub fn parks(&self) -> bool {
         self.is_fifo() && self.get(Setting::ON_EXHAUSTED).is_some()
     }
@@ -292,7 +286,6 @@ impl Queue {
 }
 
 /// [`Queue::hashed_slot`] of a queue that is spread over all partitions.
-#[doc(hidden)]
 pub fn standard_slot(queue: QueueId, hash: u64) -> Slot {
     let home = u64::from(Slot::of(queue, "").0);
     let slot = (home + hash % STANDARD_LANES * STANDARD_SLOT_STRIDE) % u64::from(SLOTS);

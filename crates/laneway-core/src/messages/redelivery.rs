@@ -24,7 +24,6 @@ pub(crate) type RepeaterRank = (LeaseTime, u32);
 
 impl Delivery {
     /// The time of the latest receive.
-    #[doc(hidden)]
     pub fn received_at(&self) -> LeaseTime {
         LeaseTime(self.last_received.0 % (1 << REDELIVERIES_SHIFT))
     }

@@ -27,19 +27,13 @@ pub enum MessageReply {
     Purged(u64),
     Imported(Imported),
     /// One per action.
-    #[doc(hidden)]
     Intervened(Vec<Intervened>),
     /// For each message that was to be moved or cancelled, its due time.
-    #[doc(hidden)]
     Changed(Vec<Result<WallTime, Unchanged>>),
-    #[doc(hidden)]
     Workflow(WorkflowReply),
-    #[doc(hidden)]
     Slept(Vec<Result<(), SleepError>>),
     /// The messages that were deleted, and where the purge continues.
-    #[doc(hidden)]
     PurgedWaiting(u64, Option<Position>),
-    #[doc(hidden)]
     Appended(Vec<Result<(), AppendError>>),
 }
 
@@ -64,12 +58,10 @@ pub enum Rejection {
     IdempotencyMismatch,
     #[error("too many idempotency keys are remembered; retry later or without a key")]
     IdempotencyFull,
-    #[doc(hidden)]
     #[error(
         "the queue has {CONTROLLED_MAX} scheduled, unique, expiring or retried messages in one partition"
     )]
     ControlsFull,
-    #[doc(hidden)]
     #[error(
         "the partition has {RECORDS_MAX} records of jobs and workflows, or more; delete finished ones with laneway ctl job delete or workflow delete, or keep them for a shorter time"
     )]

@@ -80,34 +80,20 @@ pub enum MessageKey {
     Acks(u128),
     /// The reply to an idempotency key.
     Reply(u128),
-    #[doc(hidden)]
     Parking(LaneId),
-    #[doc(hidden)]
     Controls(Position),
-    #[doc(hidden)]
     ControlState(QueueId),
-    #[doc(hidden)]
     KeyRate(SlotKey),
     /// The last sequence number of a source of messages, such as a schedule.
-    #[doc(hidden)]
     Source(SlotKey),
-    #[doc(hidden)]
     JobRecord(JobId),
-    #[doc(hidden)]
     Workflow(WorkflowId),
-    #[doc(hidden)]
     JobPack(u32),
-    #[doc(hidden)]
     DormantPack(u32),
-    #[doc(hidden)]
     RaisedLimits,
-    #[doc(hidden)]
     FreeCancels,
-    #[doc(hidden)]
     RecordPack(PackId),
-    #[doc(hidden)]
     JobLists(JobId),
-    #[doc(hidden)]
     KeepsJobs,
 }
 
@@ -121,32 +107,20 @@ pub enum MessageRow {
     /// Expiry, and one bit per acknowledged message.
     Acks(LeaseTime, u128),
     Reply(LeaseTime, MessageReply),
-    #[doc(hidden)]
     Parking(Box<Parking>),
-    #[doc(hidden)]
     Controls(Box<Controls>),
-    #[doc(hidden)]
     ControlState(ControlState),
-    #[doc(hidden)]
     KeyRate(KeyRate),
-    #[doc(hidden)]
     Source(u64),
-    #[doc(hidden)]
     JobRecord(Box<JobRecord>),
-    #[doc(hidden)]
     Workflow(Box<Workflow>),
     /// Under the key `JobRecord`, for a record that has details.
-    #[doc(hidden)]
     DetailedJob(Box<JobRecord>, Box<JobDetails>),
-    #[doc(hidden)]
     JobPack(Box<JobPack>),
     /// Under the key `JobRecord`, for a record whose start is not the default.
-    #[doc(hidden)]
     StartingJob(Box<JobRecord>, Option<Box<JobDetails>>, JobStart),
-    #[doc(hidden)]
     DormantPack(Box<DormantPack>),
     /// Under the key `JobRecord`, for a record whose earlier attempts are on disk.
-    #[doc(hidden)]
     ReplayedJob(
         Box<JobRecord>,
         Option<Box<JobDetails>>,
@@ -154,7 +128,6 @@ pub enum MessageRow {
         Box<StoredAttempts>,
     ),
     /// Under the key `JobRecord`, for a job that has slept or has been woken.
-    #[doc(hidden)]
     SleepingJob(
         Box<JobRecord>,
         Option<Box<JobDetails>>,
@@ -162,15 +135,10 @@ pub enum MessageRow {
         Option<Box<StoredAttempts>>,
         Box<SleepState>,
     ),
-    #[doc(hidden)]
     RaisedLimits,
-    #[doc(hidden)]
     FreeCancels,
-    #[doc(hidden)]
     RecordPack(Box<RecordPack>),
-    #[doc(hidden)]
     JobLists(Box<JobLists>),
-    #[doc(hidden)]
     KeepsJobs,
 }
 
@@ -309,7 +277,6 @@ pub enum MessageState {
 impl DeliveryState {
     /// A prepared transaction will acknowledge the message. It still counts as in flight, and no deadline
     /// ends that.
-    #[doc(hidden)]
     pub const PREPARED: Self = Self::InFlight(LeaseTime(u64::MAX));
 
     /// `None` for a settled message.

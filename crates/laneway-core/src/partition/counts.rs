@@ -156,7 +156,6 @@ impl PartitionMachine {
     ///
     /// The lane stays stuck while the batch is delivered again. Metrics, the overview and the list of lanes
     /// all use this.
-    #[doc(hidden)]
     pub fn is_stuck(&self, lane: LaneId, view: LaneView<'_>, name: &str, group: GroupView) -> bool {
         let first = group.cursor.max(view.head);
         if first >= view.tail {
@@ -173,7 +172,6 @@ impl PartitionMachine {
     }
 
     /// The stuck lanes of a lane queue, or the stuck groups of a FIFO queue.
-    #[doc(hidden)]
     pub fn stuck_ranking(&self, queue: QueueId) -> Option<&StuckRanking> {
         let of_lanes = self.index.queues.get(&queue).map(|index| &index.stuck);
         of_lanes.or_else(|| self.messages().stuck_ranking(queue))

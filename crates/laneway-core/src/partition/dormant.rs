@@ -31,7 +31,6 @@ pub(super) type PackKey = (QueueId, LaneId);
 
 impl PartitionMachine {
     /// Whether the lane is awake, and a pack could hold all of its state.
-    #[doc(hidden)]
     pub fn can_pack(&self, id: LaneId) -> bool {
         let Some(lane) = self.live_lane(id) else {
             return false;

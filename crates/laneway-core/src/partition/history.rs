@@ -123,13 +123,11 @@ impl Histories<'_> {
 }
 
 impl PartitionMachine {
-    #[doc(hidden)]
     pub fn keeps_histories(&self) -> bool {
         self.tables.controls.get(ControlKey::KeepsHistories).is_some()
     }
 
     /// A message's recent failures, oldest first.
-    #[doc(hidden)]
     pub fn history(&self, key: HistoryKey) -> &[Failure] {
         let history = self.tables.controls.history(key);
         history.map_or(&[], |history| history.failures.as_slice())

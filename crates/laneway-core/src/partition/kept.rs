@@ -39,7 +39,6 @@ impl AckKey {
 
 impl PartitionMachine {
     /// Like [`Self::kept_answer`], but leaves nothing unpacked in memory.
-    #[doc(hidden)]
     pub fn kept_reply(&self, request: &RequestKey) -> Option<Reply> {
         let (_, row) = self.find_request(request)?;
         Some(if row.request.content == request.content {

@@ -136,7 +136,6 @@ fn lane_bytes(lane: &LaneRow) -> u64 {
     LANE_BYTES + count(lane.name.len()) + CURSOR_BYTES * count(lane.groups.len()) + ITEM_BYTES * count(unripe)
 }
 
-#[doc(hidden)]
 impl PartitionMachine {
     /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the
     /// last call.

@@ -128,7 +128,6 @@ impl PartitionMachine {
     }
 
     /// Shares the settings of message queues with the other machines of `pool`. Call it before loading rows.
-    #[doc(hidden)]
     pub fn use_queue_pool(&mut self, pool: &QueuePool) {
         self.tables.messages.queues.pool = pool.clone();
     }

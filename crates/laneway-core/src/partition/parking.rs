@@ -17,18 +17,15 @@ use crate::settings::QueueRow;
 
 impl PartitionMachine {
     /// Whether a message of this lane queue that spends its retries parks its lane.
-    #[doc(hidden)]
     pub fn parks(&self, queue: QueueId) -> bool {
         self.tables.controls.get(ControlKey::Parks(queue)).is_some()
     }
 
-    #[doc(hidden)]
     pub fn parking(&self, lane: LaneId, group: &str) -> Option<&Parking> {
         self.lane_parking(lane)?.get(group)
     }
 
     /// The parked lanes of both kinds of queue from `first` on, by lane and consumer group.
-    #[doc(hidden)]
     pub fn parked_lanes(&self, first: LaneId) -> impl Iterator<Item = ParkedLane<'_>> {
         let rows = self.tables.controls.parking_from(first);
         let of_lane_queues = rows.filter_map(|(lane, group, parking)| {
@@ -46,7 +43,6 @@ impl PartitionMachine {
     }
 
     /// The first message that retention must keep, for a group that is parked or has not caught up since.
-    #[doc(hidden)]
     pub fn kept_from(&self, lane: LaneId) -> Option<Offset> {
         let groups = self.lane_parking(lane)?.keys();
         let cursor = groups
@@ -56,7 +52,6 @@ impl PartitionMachine {
     }
 
     /// Whether any message of either kind of queue has a corrected payload.
-    #[doc(hidden)]
     pub fn has_corrections(&self) -> bool {
         self.tables.controls.correction_bytes > 0 || self.messages().has_corrections()
     }

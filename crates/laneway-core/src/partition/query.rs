@@ -203,7 +203,6 @@ impl PartitionMachine {
     }
 
     /// The queue's leased lanes, in the order of their lease ids.
-    #[doc(hidden)]
     pub fn leased_lanes(&self, queue: QueueId) -> impl Iterator<Item = (LeaseId, LaneId)> {
         let all = self.index.leases.iter().map(|&(lease, lane, _)| (lease, lane));
         all.filter(move |(_, lane)| self.live_lane(*lane).is_some_and(|lane| lane.queue == queue))
@@ -220,7 +219,6 @@ impl PartitionMachine {
 
     /// How many messages a claim by `group` could take of all lanes at the last stamps, counted up to `max`.
     /// It is `max` if a dormant lane is ready.
-    #[doc(hidden)]
     pub fn ready_messages(&self, queue: QueueId, group: &str, max: u32) -> u32 {
         let Some((index, number)) = self.index.queues.get(&queue).zip(self.group_number(queue, group)) else {
             return 0;

@@ -22,7 +22,6 @@ impl StuckHeads {
     }
 }
 
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StuckRanking {
     lanes: BTreeMap<LaneId, StuckHeads>,

@@ -22,7 +22,6 @@ const IDS_BY_CLOCK_MAX: u64 = 1 << 47;
 impl PartitionMachine {
     /// The first checkpoint of a partition that comes back empty. `split` is the latest one that it took part
     /// in.
-    #[doc(hidden)]
     pub fn empty_rows(partition: PartitionId, split: Option<Split>, now: WallTime) -> Vec<(RowKey, Row)> {
         let mut machine = Self::new(partition, Limits::default());
         machine.begin_entry(Stamps {
@@ -38,7 +37,6 @@ impl PartitionMachine {
 
     /// Deleted queues of both kinds that still have rows here. They cannot be brought back until those are
     /// gone.
-    #[doc(hidden)]
     pub fn deleted_queues(&self) -> Vec<QueueId> {
         let of_lanes = self.tables.tombstones.keys().copied();
         of_lanes.chain(self.messages().deleted_queues()).collect()

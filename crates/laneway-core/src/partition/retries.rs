@@ -4,7 +4,6 @@
 use super::PartitionMachine;
 use crate::ids::{LaneId, QueueId};
 
-#[doc(hidden)]
 impl PartitionMachine {
     /// The lanes from `first` on that may have a retry, ascending. Healthy lanes cost nothing.
     pub fn retry_candidates(&self, queue: QueueId, first: LaneId) -> impl Iterator<Item = LaneId> {

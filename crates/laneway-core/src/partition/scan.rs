@@ -56,7 +56,6 @@ impl LaneScan {
     }
 
     /// Lets the scan skip dormant lanes that every group has settled.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_unsettled(self) -> Self {
         Self {
@@ -66,7 +65,6 @@ impl LaneScan {
     }
 
     /// Lets the scan skip dormant lanes that have messages.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_awake_or_empty(self) -> Self {
         Self {

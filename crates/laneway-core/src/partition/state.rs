@@ -249,7 +249,6 @@ impl PartitionMachine {
     }
 
     /// The records of a query's generations before this one.
-    #[doc(hidden)]
     pub fn stale_stream_state(&self, query: u64, generation: u64) -> impl Iterator<Item = &Arc<Record>> {
         let start_of = |generation| {
             let scope = StreamScope {

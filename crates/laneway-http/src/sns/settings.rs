@@ -18,13 +18,11 @@ const TOPIC_FIELDS: [&str; 3] = [
 const POLICY: &str = "DeliveryPolicy";
 
 /// Checks the `snsAttributes` of a topic. An error begins with the field's name.
-#[doc(hidden)]
 pub fn check_topic_attributes(given: &BTreeMap<String, String>) -> Result<(), String> {
     set_topic(&mut TopicSettings::default(), given)
 }
 
 /// Checks the `snsAttributes` of a subscription. An error begins with the field's name.
-#[doc(hidden)]
 pub fn check_subscription_attributes(given: &BTreeMap<String, String>) -> Result<(), String> {
     set_subscription(&mut SubscriptionSettings::default(), given)
 }

@@ -23,7 +23,6 @@ const ATTRIBUTES: [(&str, &str); 6] = [
 ];
 
 /// Checks a queue's `tags` and `sqsAttributes`. An error begins with the field's name.
-#[doc(hidden)]
 pub fn check_sqs_fields(spec: &QueueSettings, is_fifo: bool) -> Result<(), String> {
     write(spec, is_fifo, None, &mut QueuePatch::default())
 }

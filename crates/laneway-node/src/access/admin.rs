@@ -11,7 +11,6 @@ use crate::api::RequestError;
 impl Access {
     /// Like [`Self::authenticate`], but without the catalog's leader it trusts this node's replica, which may
     /// lack a revocation. Only for reading the state of the cluster.
-    #[doc(hidden)]
     pub async fn authenticate_for_status(&self, token: &str) -> Result<Option<Principal>, RequestError> {
         if self.router.why_unavailable(PartitionId::CATALOG).is_some()
             && let Some(holder) = self.local_holder(token)
@@ -33,7 +32,6 @@ impl Access {
 
     /// `caller` acting in `project`. An admin of the default project may choose any, since it could create a
     /// key for it.
-    #[doc(hidden)]
     pub async fn enter_project(&self, caller: &Principal, project: &str) -> Result<Principal, AccessError> {
         if project == caller.project() {
             return Ok(caller.clone());

@@ -52,7 +52,6 @@ impl RecentReads {
 impl Access {
     /// Whether a receive or fetch is the first of this caller from this queue in the current window, and so
     /// must be recorded.
-    #[doc(hidden)]
     pub fn is_first_read(&self, caller: &Principal, action: AuditAction, queue: &str) -> bool {
         let (key, now) = (self.recent_reads.key(caller, action, queue), Instant::now());
         let mut window = self.recent_reads.lock();
@@ -64,7 +63,6 @@ impl Access {
     }
 
     /// Makes the next read a first one again, after its event could not be committed.
-    #[doc(hidden)]
     pub fn forget_read(&self, caller: &Principal, action: AuditAction, queue: &str) {
         let key = self.recent_reads.key(caller, action, queue);
         self.recent_reads.lock().reads.remove(&key);
@@ -83,7 +81,6 @@ impl Access {
     }
 
     /// Records an action by the admin of a protocol that has credentials of its own.
-    #[doc(hidden)]
     pub async fn record_for_adapter(
         &self,
         actor: &str,

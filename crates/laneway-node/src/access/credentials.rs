@@ -31,7 +31,6 @@ pub fn bootstrap_token(master: &MasterKey, now: WallTime) -> String {
 }
 
 /// Whether `text` is an unexpired [`bootstrap_token`]. Checking it needs no catalog.
-#[doc(hidden)]
 pub fn is_bootstrap_token(master: &MasterKey, text: &str, now: WallTime) -> bool {
     verify(master, text, now) == Some(Credential::Bootstrap)
 }

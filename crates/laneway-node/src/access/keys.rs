@@ -95,7 +95,6 @@ impl Access {
 
     /// The tokens to verify a signature with, one for each master key, or none if the key is unknown. Pass
     /// the one that matches to [`Self::authenticate`].
-    #[doc(hidden)]
     pub async fn signing_secrets(&self, id: &str) -> Result<Vec<String>, RequestError> {
         let masters = self.keyring.master_keys();
         let Some(id) = ApiKeyId::parse(id).filter(|_| !masters.is_empty()) else {

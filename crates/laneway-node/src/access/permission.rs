@@ -47,7 +47,6 @@ pub enum Permission {
     Cluster,
     QuotasRead,
     /// Read routing hints. Whoever has [`Self::Send`] or [`Self::Receive`] has this too.
-    #[doc(hidden)]
     Routing,
     /// Read KV entries, locks and stream state. Whoever has [`Self::StateWrite`] has this too.
     StateRead,
@@ -57,7 +56,6 @@ pub enum Permission {
     /// Change, delete and run schedules. Changing and running also need [`Self::Send`].
     SchedulesManage,
     /// Read a job or workflow by its id. Whoever has [`Self::Peek`] or [`Self::Send`] has this too.
-    #[doc(hidden)]
     JobsRead,
 }
 

@@ -101,7 +101,6 @@ impl Principal {
     }
 
     /// The same caller, whose long polls and streams end at `expires`.
-    #[doc(hidden)]
     #[must_use]
     pub fn until(mut self, expires: Option<Instant>) -> Self {
         Arc::make_mut(&mut self.0).expires = expires;
@@ -114,7 +113,6 @@ impl Principal {
 
     /// Identifies its API key, or the subject of its JWT. It is stored, so it never changes. The hash is
     /// cryptographic, because a user may be able to choose a subject.
-    #[doc(hidden)]
     pub fn sender_id(&self) -> SenderId {
         let hash = match self.0.key {
             Some(id) => digest(&SHA256, format!("key:{id}").as_bytes()),
@@ -126,7 +124,6 @@ impl Principal {
     }
 
     /// Checks that it may read a job or workflow with this owner.
-    #[doc(hidden)]
     pub fn check_owner(&self, owner: Option<SenderId>) -> Result<(), Denied> {
         match owner {
             Some(owner) if self.check(Permission::Peek).is_err() && owner != self.sender_id() => {

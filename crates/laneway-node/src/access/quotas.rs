@@ -13,7 +13,6 @@ use crate::routing::join::join_all;
 impl Access {
     /// The names of the projects that `caller` sees, in order. A project is known by its keys, queues or
     /// quotas.
-    #[doc(hidden)]
     pub async fn projects(&self, caller: &Principal) -> Result<BTreeSet<String>, AccessError> {
         caller.check(Permission::QuotasRead)?;
         self.quotas.sync().await?;
@@ -34,13 +33,11 @@ impl Access {
     }
 
     /// Measures projects that [`Self::projects`] returned.
-    #[doc(hidden)]
     pub async fn quotas(&self, projects: Vec<String>) -> Vec<ProjectQuotas> {
         join_all(projects.into_iter().map(|project| self.quotas.describe(project))).await
     }
 
     /// Sets some limits of a project. A limit of `None` restores a default.
-    #[doc(hidden)]
     pub async fn set_quotas(
         &self,
         caller: &Principal,

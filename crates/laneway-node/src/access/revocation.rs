@@ -25,7 +25,6 @@ impl Watched {
 
 impl Access {
     /// Whether `caller` held an API key that has been revoked since. For requests that take long to arrive.
-    #[doc(hidden)]
     pub async fn is_revoked(&self, caller: &Principal) -> Result<bool, RequestError> {
         match caller.key_id() {
             Some(id) => Ok(self.holder(id).await?.is_none()),
@@ -35,7 +34,6 @@ impl Access {
 
     /// Resolves within a second after the caller's API key is revoked, or the catalog's leader stops
     /// confirming it, or when its JWT expires. Never resolves for other callers. Cancel safe.
-    #[doc(hidden)]
     pub async fn revocation(&self, caller: &Principal) {
         let Some(id) = caller.key_id() else {
             return match caller.expires() {

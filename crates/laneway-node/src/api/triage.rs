@@ -22,7 +22,6 @@ pub struct LetterId {
 
 impl LetterId {
     /// The row that this id names, if it is from a lane queue.
-    #[doc(hidden)]
     pub fn row(self) -> DeadLetterId {
         DeadLetterId(self.number)
     }

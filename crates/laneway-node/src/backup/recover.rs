@@ -40,7 +40,6 @@ pub struct Recovery<'a> {
 
 impl Recovery<'_> {
     /// Locks the data directory and replays it in memory. Blocking.
-    #[doc(hidden)]
     pub fn inspect_on(vfs: Arc<dyn Vfs>, config: &NodeConfig) -> Result<Self, OfflineError> {
         let identity = read_identity(&*vfs, config)?;
         let lock = lock(&*vfs, &config.data_dir)?;

@@ -17,7 +17,6 @@ const CONCURRENT_LANES_MAX: usize = 4;
 
 impl DeadLetters {
     /// Adds the jobs that it replayed to `done`, also if it then fails.
-    #[doc(hidden)]
     pub fn replay_jobs<'a>(
         &'a self,
         messages: &'a Messages,

@@ -84,17 +84,14 @@ pub struct Task {
 }
 
 impl Task {
-    #[doc(hidden)]
     pub fn kind(&self) -> Kind {
         self.extension.kind
     }
 
-    #[doc(hidden)]
     pub fn audience(&self) -> Audience {
         self.extension.audience
     }
 
-    #[doc(hidden)]
     pub fn filter(&self) -> &Filter {
         &self.selection.filter
     }

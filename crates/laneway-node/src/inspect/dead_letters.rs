@@ -55,7 +55,6 @@ impl Member {
 impl Scope<'_> {
     /// Whether the caller may see a task, and has selected its queue or the message queue that it is limited
     /// to.
-    #[doc(hidden)]
     pub fn includes_task(&self, task: &Task) -> bool {
         let (caller, kind) = (self.caller, task.kind());
         let origin = task.filter().group.as_deref().filter(|_| kind == Kind::Message);
@@ -91,7 +90,6 @@ impl Inspector {
 
     /// Like [`Self::error_groups`], by the errors' patterns. Unlike [`Error`], its error can say that the
     /// feature level is too low.
-    #[doc(hidden)]
     pub fn pattern_groups<'a>(
         &'a self,
         scope: Scope<'a>,
@@ -213,7 +211,6 @@ impl Inspector {
 
     /// Where the dead letters of the one queue in `scope` are. For a message queue, that may be its
     /// dead-letter queue.
-    #[doc(hidden)]
     pub async fn dead_letter_source(&self, scope: Scope<'_>) -> Result<Source, Error> {
         let mut members = self.members(scope).await?;
         members.retain(Member::may_hold_dead_letters);

@@ -65,13 +65,11 @@ pub(crate) struct ReadRetention;
 unit_body!(ReadRetention, ENCODED_UNIT);
 
 impl Inspector {
-    #[doc(hidden)]
     pub fn set_topic_backlogs(&self, backlogs: Arc<dyn TopicBacklogs>) {
         *self.topic_backlogs.lock() = Some(backlogs);
     }
 
     /// The caller's queues, realms and topics that have a warning.
-    #[doc(hidden)]
     pub fn retention_warnings<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, NamedNotes> {
         Box::pin(async move {
             let mut warnings = self.name_warnings(&self.collect_notes().await);
@@ -81,7 +79,6 @@ impl Inspector {
     }
 
     /// Those of every project, with a warning or without, for metrics.
-    #[doc(hidden)]
     pub fn retention_reports(&self) -> BoxFuture<'_, NamedNotes> {
         Box::pin(async move { self.name_all(&self.collect_notes().await) })
     }

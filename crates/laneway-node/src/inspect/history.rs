@@ -216,7 +216,6 @@ pub(crate) struct PeerHistory {
 
 impl Inspector {
     /// The figures of the queue or realm that `scope` names, oldest first, with a point for now.
-    #[doc(hidden)]
     pub fn queue_history<'a>(
         &'a self,
         scope: Scope<'a>,
@@ -241,7 +240,6 @@ impl Inspector {
     }
 
     /// The totals of the last day's whole samples before a time.
-    #[doc(hidden)]
     pub fn timeline_before(&self, end: WallTime) -> Vec<Point> {
         let history = self.history();
         let samples = history

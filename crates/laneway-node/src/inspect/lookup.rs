@@ -47,7 +47,6 @@ type Queues = BTreeMap<QueueId, Member>;
 
 impl Inspector {
     /// Searches the queues in `scope`. A named message queue includes its dead-letter queue.
-    #[doc(hidden)]
     pub fn look_up<'a>(
         &'a self,
         scope: Scope<'a>,
@@ -93,7 +92,6 @@ impl Inspector {
     }
 
     /// The message of the Celery task with this UUID, among the queues that [`Self::look_up`] searches.
-    #[doc(hidden)]
     pub fn find_task<'a>(
         &'a self,
         scope: Scope<'a>,

@@ -37,7 +37,6 @@ impl Inspector {
 
     /// Those of [`Self::nodes`] whose memory for stored state is full. Below feature level 5, it knows only
     /// of this node.
-    #[doc(hidden)]
     pub fn full_nodes(&self) -> BoxFuture<'_, Vec<FullMemory>> {
         Box::pin(async move {
             let mut nodes = Vec::from_iter(self.router.full_memory());

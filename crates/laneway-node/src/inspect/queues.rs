@@ -123,7 +123,6 @@ impl Inspector {
     }
 
     /// [`Self::queues`] with the signs of trouble.
-    #[doc(hidden)]
     pub fn queue_reports<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Result<Vec<QueueReport>, Error>> {
         Box::pin(async move { Ok(self.report(scope).await?.0) })
     }
@@ -141,7 +140,6 @@ impl Inspector {
     }
 
     /// [`Self::overview`] with the signs of trouble.
-    #[doc(hidden)]
     pub fn overview_report<'a>(
         &'a self,
         caller: &'a Principal,
@@ -177,7 +175,6 @@ impl Inspector {
 
     /// The consumer groups of one lane queue or of all. The unsettled figures are `None` below feature
     /// level 3.
-    #[doc(hidden)]
     pub fn group_reports<'a>(
         &'a self,
         queue: Option<&'a str>,
@@ -186,7 +183,6 @@ impl Inspector {
     }
 
     /// The message queues of every project, including those of realms.
-    #[doc(hidden)]
     pub fn message_queue_reports(&self) -> BoxFuture<'_, Result<Vec<MessageQueueReport>, Error>> {
         Box::pin(async move {
             let members = self.local_members(|kind, _, _| kind != Kind::Lane);

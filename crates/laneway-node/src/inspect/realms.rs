@@ -15,7 +15,6 @@ type Subscriptions = Vec<(RealmSubscription, Figures)>;
 
 impl Inspector {
     /// A realm's durable subscriptions with their backlogs, in no particular order.
-    #[doc(hidden)]
     pub fn realm_subscriptions<'a>(
         &'a self,
         caller: &'a Principal,

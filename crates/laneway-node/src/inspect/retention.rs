@@ -35,7 +35,6 @@ pub struct LargeHistory {
 
 impl Inspector {
     /// The large histories of [`Self::warnings`]. It asks no peer if every queue has a retention.
-    #[doc(hidden)]
     pub fn large_histories(&self) -> BoxFuture<'_, Vec<LargeHistory>> {
         Box::pin(async move {
             if self.queues_without_retention().is_empty() {

@@ -31,7 +31,6 @@ pub struct Throughput {
 impl Inspector {
     /// The rates of the queue or realm that `scope` names. There are none for a lane queue, whose traffic is
     /// counted only by partition, or below feature level 5. Below level 8 they cover only an hour.
-    #[doc(hidden)]
     pub fn queue_throughput<'a>(
         &'a self,
         scope: Scope<'a>,

@@ -73,7 +73,6 @@ fn keep_nearest(all: &mut Vec<LateWorkflow>, now: WallTime) {
 impl Inspector {
     /// Covers this node and, from feature level 8, the peers that respond in time. It is empty for a caller
     /// who may not list every workflow of the project.
-    #[doc(hidden)]
     pub fn late_workflows<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, Vec<LateWorkflow>> {
         Box::pin(async move {
             if caller.has_patterns() || caller.check(Permission::Peek).is_err() {

@@ -47,7 +47,6 @@ pub(crate) struct NodeWarnings {
 impl Inspector {
     /// Covers this node and the peers that respond in time. Below feature level 6, peers report only a full
     /// memory.
-    #[doc(hidden)]
     pub fn warnings<'a>(&'a self, project: &'a str) -> BoxFuture<'a, Warnings> {
         Box::pin(async move {
             let mut all = self.collect_warnings().await;

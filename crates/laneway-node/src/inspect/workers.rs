@@ -41,7 +41,6 @@ pub struct QueueWorkers {
 
 impl Inspector {
     /// The workers of the queue or realm that `scope` names.
-    #[doc(hidden)]
     pub fn queue_workers<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Result<QueueWorkers, Error>> {
         Box::pin(async move {
             let members = self.members_of_one(scope).await?;
@@ -66,7 +65,6 @@ impl Inspector {
     }
 
     /// Records that `worker` has renewed leases in a message queue, which it was allowed to.
-    #[doc(hidden)]
     pub fn record_renewal(&self, worker: Worker, queue: &QueueRef) {
         let catalog = self.router.replicas.catalog.machine();
         if let Some(row) = catalog.messages().find(&queue.project, &queue.key) {
@@ -81,7 +79,6 @@ impl Inspector {
 
     /// The same for a lane queue. Its renewal names only a lease, so the queue and the group are the worker's
     /// own word.
-    #[doc(hidden)]
     pub fn record_lane_renewal(&self, worker: Worker, caller: &Principal, queue: &str, group: &str) {
         let catalog = self.router.replicas.catalog.machine();
         if caller.in_default_project()

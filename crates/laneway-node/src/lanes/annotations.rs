@@ -65,7 +65,6 @@ impl<'a> Annotations<'a> {
 
 impl PushItem {
     /// The `producer` of messages that `name` sends. The messages of a request can share it.
-    #[doc(hidden)]
     pub fn producer_named(name: &str) -> Option<Arc<str>> {
         Annotations {
             producer: Some(name),
@@ -74,18 +73,15 @@ impl PushItem {
         .write()
     }
 
-    #[doc(hidden)]
     pub fn annotations(&self) -> Annotations<'_> {
         Annotations::read(self.producer.as_deref())
     }
 
-    #[doc(hidden)]
     pub fn set_annotations(&mut self, annotations: Annotations<'_>) {
         self.producer = annotations.write();
     }
 
     /// `headers` is a JSON object.
-    #[doc(hidden)]
     pub fn set_headers(&mut self, headers: Option<&str>) {
         self.producer = Annotations {
             headers,
@@ -96,7 +92,6 @@ impl PushItem {
 }
 
 impl PoppedMessage {
-    #[doc(hidden)]
     pub fn annotations(&self) -> Annotations<'_> {
         Annotations::read(self.producer.as_deref())
     }

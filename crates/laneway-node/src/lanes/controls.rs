@@ -47,7 +47,6 @@ impl LaneControls {
     }
 
     /// Switches parking on or off, and returns once every partition has applied the change.
-    #[doc(hidden)]
     pub fn set_parks<'a>(&'a self, queue: &'a str, parks: bool) -> Response<'a, ()> {
         Box::pin(async move {
             let (router, queue) = (&self.lanes.router, self.resolve(queue).await?);
@@ -63,7 +62,6 @@ impl LaneControls {
     }
 
     /// Reads this node's replica of the catalog, which may lag.
-    #[doc(hidden)]
     pub fn parks(&self, queue: &str) -> bool {
         let row = self.lanes.known_queue(queue);
         row.is_some_and(|row| self.lanes.replicas.catalog.machine().parks(row.id))

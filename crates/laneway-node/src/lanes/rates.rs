@@ -124,7 +124,6 @@ fn live_entry(catalog: &CatalogMachine, key: Key) -> Option<&Entry> {
 
 impl LaneControls {
     /// Sets or removes a group's rate. The group need not exist.
-    #[doc(hidden)]
     pub async fn set_rate(&self, queue: &str, group: &str, rate: Option<Rate>) -> Result<(), RequestError> {
         let (lanes, queue) = (&self.lanes, self.resolve(queue).await?);
         if rate.is_some() {
@@ -153,7 +152,6 @@ impl LaneControls {
     }
 
     /// Waits until [`Self::rates`] reflects every committed change. Fails if `queue` does not exist.
-    #[doc(hidden)]
     pub async fn sync_rates(&self, queue: Option<&str>) -> Result<(), RequestError> {
         match queue {
             Some(queue) => self.resolve(queue).await.map(drop)?,
@@ -164,7 +162,6 @@ impl LaneControls {
 
     /// The rates on one queue or on all, by queue and group. Reads this node's replica of the catalog, which
     /// may lag.
-    #[doc(hidden)]
     pub async fn rates(&self, queue: Option<&str>) -> Vec<GroupRate> {
         let (lanes, router) = (&self.lanes, &self.lanes.router);
         let mut rates = lanes.stored_rates(queue);

@@ -14,30 +14,25 @@ type Reserved = Result<Box<dyn Send + Sync>, RequestError>;
 
 impl Messages {
     /// Rises when a queue is created, changed or deleted.
-    #[doc(hidden)]
     pub fn catalog_version(&self) -> u64 {
         self.replicas.catalog.version().0
     }
 
     /// Picks one node for work that needs no more. Two may overlap during a failover.
-    #[doc(hidden)]
     pub fn leads_catalog(&self) -> bool {
         self.replicas.leads(PartitionId::CATALOG)
     }
 
-    #[doc(hidden)]
     pub fn local_queue(&self, queue: &QueueRef) -> Option<Arc<Queue>> {
         self.catalog(|catalog| catalog.find(&queue.project, &queue.key).cloned())
     }
 
     /// The queues of all projects that pass the filter.
-    #[doc(hidden)]
     pub fn local_queues(&self, filter: impl Fn(&Queue) -> bool) -> Vec<Arc<Queue>> {
         self.catalog(|catalog| catalog.queues().filter(|queue| filter(queue)).cloned().collect())
     }
 
     /// Whether a replica on this node has a visible message of the queue.
-    #[doc(hidden)]
     pub fn has_ready(&self, queue: &Queue) -> bool {
         let key = ReadyKey {
             consumer: Consumer::Messages,
@@ -47,35 +42,29 @@ impl Messages {
     }
 
     /// Followed by a project's name, it names the project of the queues behind that one's topics.
-    #[doc(hidden)]
     pub const TOPICS_PROJECT_PREFIX: &str = Quotas::TOPICS_PROJECT_PREFIX;
 
     /// Sets how much of the project's `storedBytes` quota its topics and their subscriptions take.
-    #[doc(hidden)]
     pub fn set_topic_bytes(&self, project: &str, bytes: u64) {
         self.quotas.set_topic_bytes(project, bytes);
     }
 
     /// Reserves `storedBytes` for a topic or subscription. Hold the result until the write has ended.
-    #[doc(hidden)]
     pub async fn reserve_for_topics(&self, project: &str, bytes: u64) -> Reserved {
         Ok(Box::new(self.quotas.admit_definition(project, bytes).await?))
     }
 
     /// The same, for published messages.
-    #[doc(hidden)]
     pub async fn reserve_for_inbox(&self, project: &str, bytes: u64) -> Reserved {
         Ok(Box::new(self.quotas.admit_to_inbox(project, bytes).await?))
     }
 
     /// The same, for their copies in backlogs.
-    #[doc(hidden)]
     pub async fn reserve_for_backlog(&self, project: &str, bytes: u64) -> Reserved {
         Ok(Box::new(self.quotas.admit_to_backlog(project, bytes).await?))
     }
 
     /// The project's `subscriptions` quota.
-    #[doc(hidden)]
     pub fn subscriptions_quota(&self, project: &str) -> Option<u64> {
         self.quotas.subscriptions_limit(project)
     }

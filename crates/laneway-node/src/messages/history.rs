@@ -86,7 +86,6 @@ impl Content {
     }
 }
 
-#[doc(hidden)]
 impl Messages {
     pub fn job_names<'a>(&'a self, queue: &'a Queue, window: Window) -> Response<'a, JobFigures> {
         Box::pin(async move {

@@ -11,7 +11,6 @@ use crate::routing::unexpected;
 
 impl Messages {
     /// The queue that the broker has created for the topic's undeliverable copies, if this node knows it.
-    #[doc(hidden)]
     pub fn failed_copies_queue(&self, topic: &TopicSource) -> Option<Arc<Queue>> {
         self.replicas
             .catalog
@@ -21,7 +20,6 @@ impl Messages {
     }
 
     /// Like [`Self::failed_copies_queue`], but creates the queue if needed. `None` below feature level 10.
-    #[doc(hidden)]
     pub async fn keep_failed_copies(&self, topic: TopicSource) -> Result<Option<Arc<Queue>>, Error> {
         let known = self.failed_copies_queue(&topic);
         if known.is_some() || !self.router.has_level(FeatureLevel::RELEASE_0_10).await? {

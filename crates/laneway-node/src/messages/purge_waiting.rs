@@ -16,7 +16,6 @@ const STEP_MESSAGES_MAX: u16 = 4_096;
 
 impl Messages {
     /// Deletes the messages that wait only for a consumer, or also the delayed ones, and returns how many.
-    #[doc(hidden)]
     pub fn purge_waiting<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -33,7 +32,6 @@ impl Messages {
     }
 
     /// Deletes one group's messages that wait only for a consumer, and returns how many.
-    #[doc(hidden)]
     pub fn purge_group<'a>(
         &'a self,
         queue: &'a QueueRef,

@@ -226,7 +226,6 @@ impl Messages {
 
 impl Error {
     /// Adds the command that creates `queue`, if this error only says that it is missing.
-    #[doc(hidden)]
     #[must_use]
     pub fn advise_creation(mut self, queue: &QueueRef, is_for_jobs: bool) -> Self {
         if let QueueKey::Name(name) = &queue.key

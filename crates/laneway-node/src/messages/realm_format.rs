@@ -18,12 +18,10 @@ pub trait RealmFormat: Debug + Send + Sync {
     /// The body and the time to live, in milliseconds, of the message that replays a dead letter.
     fn replay(&self, body: &[u8]) -> Option<(Bytes, Option<u64>)>;
     /// A dead letter's body with another payload, or why it cannot have that one.
-    #[doc(hidden)]
     fn edit(&self, _body: &[u8], _payload: &[u8]) -> Result<Bytes, String> {
         Err("this realm's payloads cannot be edited".to_owned())
     }
     /// The subscription whose messages a queue holds.
-    #[doc(hidden)]
     fn subscription(&self, _registry: &Registry, _queue: &Queue) -> Option<RealmSubscription> {
         None
     }

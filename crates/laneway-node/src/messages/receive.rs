@@ -91,7 +91,6 @@ impl Messages {
     /// repeat without one.
     ///
     /// Errors: those of the acks. A failed receive is empty, so that it does not hide their results.
-    #[doc(hidden)]
     pub fn ack_and_receive<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -134,7 +133,6 @@ impl Messages {
     }
 
     /// The one way to receive. `stop` ends a long poll early.
-    #[doc(hidden)]
     pub fn receive_delivered<'a>(
         &'a self,
         queue: &'a QueueRef,

@@ -43,7 +43,6 @@ impl Messages {
     }
 
     /// Like [`Self::start_redrive`]. Every policy but `Drop` needs feature level 3.
-    #[doc(hidden)]
     pub async fn start_redrive_with(
         &self,
         queue: &QueueRef,
@@ -148,7 +147,6 @@ impl Messages {
     }
 
     /// What an unfinished redrive waits for, if anything.
-    #[doc(hidden)]
     pub async fn redrive_waiting_for(&self, redrive: &Redrive) -> Option<String> {
         let router = &self.router;
         if redrive.finished.is_some() {

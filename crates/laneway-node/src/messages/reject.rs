@@ -17,7 +17,6 @@ impl Messages {
     /// order.
     ///
     /// This is a nack for a message that has no limit on its attempts, and below feature level 3.
-    #[doc(hidden)]
     pub fn dead_letter<'a>(
         &'a self,
         queue: &'a QueueRef,

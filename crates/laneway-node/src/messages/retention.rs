@@ -21,11 +21,9 @@ pub(crate) fn warning_cutoff(now: WallTime, seconds: u64) -> WallTime {
 
 impl Messages {
     /// How long a topic's backlog keeps a copy. Its worker enforces this, and not the queue's setting.
-    #[doc(hidden)]
     pub const TOPIC_BACKLOG_SECONDS: u64 = 14 * 86_400;
 
     /// Notes that a topic's backlog dropped copies for their age.
-    #[doc(hidden)]
     pub fn note_expired_copies(&self, backlog: &Queue, count: u64) {
         let notes = self.replicas.retention_notes();
         notes.add_deleted(backlog.queue_id(), count, self.now());

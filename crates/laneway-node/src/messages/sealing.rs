@@ -59,7 +59,6 @@ impl Keyring {
 
 impl Messages {
     /// Whether this node has the key to encrypt with.
-    #[doc(hidden)]
     pub fn can_encrypt(&self) -> bool {
         self.keyring.seal("", &[]).is_ok()
     }

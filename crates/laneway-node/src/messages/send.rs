@@ -45,7 +45,6 @@ impl Messages {
     }
 
     /// [`Self::send`] with controls and jobs. An invalid control fails the whole request.
-    #[doc(hidden)]
     pub fn send_outgoing<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -96,7 +95,6 @@ impl Messages {
 
     /// Whether a send would accept the message once a standard queue with the default limits exists. A caller
     /// that creates the queue on first use asks this first, so that a refused send creates nothing.
-    #[doc(hidden)]
     pub fn check_first_send<'a>(
         &'a self,
         outgoing: &'a Outgoing,

@@ -35,7 +35,6 @@ impl Messages {
 
     /// Like [`Self::settle`], with extras for no receipt or for each. A value that is too large fails its
     /// receipt with `MessageTooLarge`. From feature level 9, each partition takes one commit.
-    #[doc(hidden)]
     pub fn settle_with<'a>(
         &'a self,
         queue: &'a QueueRef,

@@ -10,7 +10,6 @@ use crate::messages::{Error, Messages, QueueRef, SettleError, validate};
 impl Messages {
     /// Confirms that these deliveries start to run, and returns the results in request order. It is safe to
     /// repeat.
-    #[doc(hidden)]
     pub async fn confirm_starts(
         &self,
         queue: &QueueRef,

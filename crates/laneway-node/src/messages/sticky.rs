@@ -90,7 +90,6 @@ impl Turns {
 
 impl Messages {
     /// How much of a turn these messages use.
-    #[doc(hidden)]
     pub fn send_weight(batch: &[Outgoing]) -> u64 {
         batch
             .iter()
@@ -99,7 +98,6 @@ impl Messages {
     }
 
     /// The prefix for the idempotency key of a client's next send, which is expected to have `weight`.
-    #[doc(hidden)]
     pub fn key_prefix(&self, queue: &QueueRef, weight: u64) -> Option<String> {
         self.sticky_index(&self.local_queue(queue)?, weight)
             .map(sticky_prefix)

@@ -31,7 +31,6 @@ impl Messages {
     }
 
     /// Like [`Self::create_subscription`]. A `paused` one delivers nothing until it is resumed.
-    #[doc(hidden)]
     pub async fn create_subscription_with(
         &self,
         queue: &QueueRef,

@@ -38,19 +38,16 @@ impl Traffic {
 
 impl Messages {
     /// The messages that were sent through this node, without duplicates.
-    #[doc(hidden)]
     pub fn sent_total(&self) -> u64 {
         self.traffic.sent.load(Relaxed)
     }
 
     /// The messages that were acknowledged through this node.
-    #[doc(hidden)]
     pub fn acknowledged_total(&self) -> u64 {
         self.traffic.acknowledged.load(Relaxed)
     }
 
     /// The logs of jobs that came through this node and could not be stored.
-    #[doc(hidden)]
     pub fn logs_left_out_total(&self) -> u64 {
         self.traffic.logs_left_out.load(Relaxed)
     }

@@ -10,7 +10,6 @@ use crate::messages::{Error, ErrorCode};
 impl Node {
     /// Fails with `QueueNotFound` unless the lane queue exists. Sees every queue that was created before the
     /// call.
-    #[doc(hidden)]
     pub fn require_lane_queue<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let exists = || self.known_queue(name).is_some_and(|row| row.is_shown());
@@ -26,7 +25,6 @@ impl Node {
     /// fails alone.
     ///
     /// With `encrypts`, the payloads are encrypted even if the queue's are not.
-    #[doc(hidden)]
     pub fn push_copies<'a>(
         &'a self,
         queue: &'a str,

@@ -130,7 +130,6 @@ fn shortened(text: &str) -> String {
     text[..text.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }
 
-#[doc(hidden)]
 impl Node {
     /// Makes this a node of `laneway dev`.
     pub async fn attach_dev(&self, link: Arc<Link>) {

@@ -57,7 +57,6 @@ impl Node {
     }
 
     /// [`Node::pop_until`] for the client that `context` describes.
-    #[doc(hidden)]
     pub async fn pop_for(
         &self,
         request: PopRequest,
@@ -93,7 +92,6 @@ impl Node {
     ///
     /// Errors and durability: those of the acks. The pop takes only what this node knows to be ready, and is
     /// empty if it fails.
-    #[doc(hidden)]
     pub fn ack_and_pop<'a>(
         &'a self,
         acks: AckRequest,
@@ -174,7 +172,6 @@ impl Node {
 
     /// Rises with every change of the settings of queues, groups, topics and subscriptions that this node has
     /// applied. A change through this node returns only after that.
-    #[doc(hidden)]
     pub fn settings_revision(&self) -> u64 {
         let catalog = self.inner.replicas.catalog.machine();
         let revisions = [tables::TOPICS, tables::GROUP_RATES, tables::RENEWED_MAX_WAITS]
@@ -426,7 +423,6 @@ impl Node {
     ///
     /// Errors: `Conflict` says why it is rejected. After `Unavailable`, or dropping the future, call it
     /// again.
-    #[doc(hidden)]
     pub fn recover_cluster<'a>(
         &'a self,
         lost_nodes: &'a [u16],

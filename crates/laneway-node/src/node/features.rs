@@ -15,19 +15,16 @@ impl Node {
     }
 
     /// `None` until this node knows the level, as with an empty catalog.
-    #[doc(hidden)]
     pub fn known_feature_level(&self) -> Option<FeatureLevel> {
         known_level(&self.inner.replicas).ok()
     }
 
     /// The level to tell clients. If this node knows none, it is the most likely one.
-    #[doc(hidden)]
     pub fn presumed_feature_level(&self) -> FeatureLevel {
         self.inner.router.presumed_level()
     }
 
     /// Fails as `Unavailable` if this node has not read the catalog yet, and cannot do so now.
-    #[doc(hidden)]
     pub async fn require_catalog(&self) -> Result<(), RequestError> {
         self.inner.router.require_catalog().await
     }
@@ -43,19 +40,16 @@ impl Node {
     }
 
     /// Whether the cluster has reached `level`, for a request that also works below it.
-    #[doc(hidden)]
     pub async fn has_level(&self, level: FeatureLevel) -> Result<bool, RequestError> {
         Box::pin(self.inner.router.has_level(level)).await
     }
 
     /// Whether the queue's `maxWaitTimeSeconds` has no effect, because it was stored below feature level 3.
-    #[doc(hidden)]
     pub fn is_max_wait_inert(&self, queue: &QueueRow) -> bool {
         inherited::is_max_wait_inert(&self.inner.replicas.catalog.machine(), queue)
     }
 
     /// How this cluster differs from a new one because it was upgraded, in sentences for an operator.
-    #[doc(hidden)]
     pub async fn upgrade_notes(&self) -> Result<Vec<String>, RequestError> {
         self.registry().sync(tables::FEATURE_LEVEL).await?;
         Ok(inherited::notes(&self.inner.replicas.catalog.machine()))

@@ -12,14 +12,12 @@ use crate::quotas::DEFAULT_PROJECT;
 impl Node {
     /// Whether this node's catalog replica, which may lag, has the lane queue. One that only a pop has named
     /// does not count.
-    #[doc(hidden)]
     pub fn has_lane_queue(&self, name: &str) -> bool {
         let catalog = self.inner.replicas.catalog.machine();
         catalog.queue(name).is_some_and(|row| row.listed)
     }
 
     /// Whether that lane queue encrypts its payloads. `None` if the replica does not have it.
-    #[doc(hidden)]
     pub fn lane_queue_encrypts(&self, name: &str) -> Option<bool> {
         let catalog = self.inner.replicas.catalog.machine();
         catalog.queue(name).map(|row| row.settings.encryption_enabled)
@@ -29,7 +27,6 @@ impl Node {
     ///
     /// Sees every queue that was created before the call, at the cost of one round trip to the catalog's
     /// leader. Errors: `Unavailable` when the catalog has no leader. Cancel safe.
-    #[doc(hidden)]
     pub fn only_message_queues<'a>(
         &'a self,
         names: &'a [&'a str],

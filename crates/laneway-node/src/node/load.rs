@@ -15,30 +15,25 @@ use crate::cluster::overrides::{LeaderChange, LeaderOverrides};
 
 impl Node {
     /// The requests that this node has sent to its peers, including Raft's.
-    #[doc(hidden)]
     pub fn peer_requests(&self) -> u64 {
         self.inner.router.peers.as_ref().map_or(0, Peers::requests_sent)
     }
 
     /// The counters of the replicas here.
-    #[doc(hidden)]
     pub fn partition_work(&self) -> Vec<(PartitionId, Work)> {
         let partitions = self.inner.replicas.partitions();
         partitions.iter().map(|it| (it.id, it.work())).collect()
     }
 
     /// The nodes that respond, by number. Needs no quorum.
-    #[doc(hidden)]
     pub fn load(&self) -> BoxFuture<'_, Vec<NodeLoad>> {
         Box::pin(self.inner.cluster.survey_load())
     }
 
-    #[doc(hidden)]
     pub fn leader_overrides(&self) -> LeaderOverrides {
         self.inner.cluster.overrides()
     }
 
-    #[doc(hidden)]
     pub fn change_leaders(&self, change: LeaderChange) -> BoxFuture<'_, Result<(), RequestError>> {
         Box::pin(self.inner.cluster.change_leaders(change))
     }

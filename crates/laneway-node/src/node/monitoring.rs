@@ -11,39 +11,33 @@ use crate::quotas::usage::QuotaUsage;
 
 impl Node {
     /// Every Raft group: the partitions, then the catalog.
-    #[doc(hidden)]
     pub fn group_ids(&self) -> Vec<PartitionId> {
         self.inner.router.group_ids().collect()
     }
 
     /// Whether a node was removed or is not added yet. The cluster file may list it all the same.
-    #[doc(hidden)]
     pub fn is_outsider(&self, node: u16) -> bool {
         self.inner.router.is_outsider(node)
     }
 
     /// The other members of the cluster that do not respond.
-    #[doc(hidden)]
     pub fn silent_members(&self) -> Vec<u16> {
         self.inner.router.silent_members()
     }
 
     /// Whether the message totals cover every partition. After a start, they lack those that were down ever
     /// since.
-    #[doc(hidden)]
     pub fn knows_all_totals(&self) -> bool {
         self.inner.cluster.knows_all_totals()
     }
 
     /// Like [`Self::queue_gauges`], but the leaders do not confirm with a quorum that they still lead.
-    #[doc(hidden)]
     pub fn unconfirmed_queue_gauges(&self) -> BoxFuture<'_, Result<Vec<QueueMetrics>, RequestError>> {
         Box::pin(self.inner.lanes.queue_gauges(false))
     }
 
     /// Like [`Self::queue`], with at most `limit` lanes, from the id `from` on. Below feature level 6 it
     /// ignores both.
-    #[doc(hidden)]
     pub fn queue_page<'a>(
         &'a self,
         name: &'a str,
@@ -54,13 +48,11 @@ impl Node {
     }
 
     /// The quotas of every project. Lanes and bytes may be a minute old. Empty below feature level 3.
-    #[doc(hidden)]
     pub fn quota_usage(&self) -> BoxFuture<'_, Result<Vec<QuotaUsage>, RequestError>> {
         Box::pin(self.inner.access.quotas.usage())
     }
 
     /// The account of everything in this node's memory whose size a caller chooses.
-    #[doc(hidden)]
     pub fn memory(&self) -> &MemoryAccount {
         &self.inner.router.memory
     }
@@ -74,13 +66,11 @@ impl Node {
     }
 
     /// The dormant jobs in this node's replicas.
-    #[doc(hidden)]
     pub fn dormant_jobs(&self) -> u64 {
         self.inner.router.replicas.dormant_jobs()
     }
 
     /// The dormant lanes in this node's replicas.
-    #[doc(hidden)]
     pub fn dormant_lanes(&self) -> u64 {
         self.inner.router.replicas.dormant_lanes()
     }

@@ -13,7 +13,6 @@ use crate::cluster::requests::ListBackups;
 
 impl Node {
     /// What is running, as far as the reachable nodes report it. Needs no quorum.
-    #[doc(hidden)]
     pub fn operations(&self) -> BoxFuture<'_, Vec<Operation>> {
         Box::pin(async move {
             let (mut operations, growth, backups) = tokio::join!(
@@ -29,7 +28,6 @@ impl Node {
 
     /// Returns the operation as it was before. Errors: `NotFound` if it is not running, `Conflict` if it
     /// cannot be cancelled.
-    #[doc(hidden)]
     pub fn cancel_operation(&self, id: OperationId) -> BoxFuture<'_, Result<Operation, RequestError>> {
         Box::pin(async move {
             let inner = &self.inner;
@@ -54,7 +52,6 @@ impl Node {
 
     /// Like [`Self::backup`], listed under this number or else a random one. `is_authenticated` is noted in
     /// the backup.
-    #[doc(hidden)]
     pub fn backup_as(
         &self,
         number: Option<u32>,

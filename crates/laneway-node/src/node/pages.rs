@@ -10,7 +10,6 @@ use crate::state::traces::TraceReader;
 
 impl Node {
     /// The whole page of [`Self::dead_letters`].
-    #[doc(hidden)]
     pub fn dead_letter_page(
         &self,
         filter: DeadLetterFilter,
@@ -20,7 +19,6 @@ impl Node {
     }
 
     /// The whole page of [`Self::messages`].
-    #[doc(hidden)]
     pub fn message_page(
         &self,
         filter: MessageFilter,
@@ -29,7 +27,6 @@ impl Node {
     }
 
     /// The whole page of [`Self::traces`].
-    #[doc(hidden)]
     pub fn trace_reader(
         &self,
         filter: TraceFilter,

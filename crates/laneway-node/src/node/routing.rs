@@ -18,7 +18,6 @@ pub struct Routing {
 
 impl Node {
     /// Reads this node's memory, so it needs no quorum and may lag.
-    #[doc(hidden)]
     pub fn routing(&self) -> Routing {
         let router = &self.inner.router;
         let table = router.slots();
@@ -31,7 +30,6 @@ impl Node {
 
     /// The id that [`Slot::of`] takes for a message queue that this node knows, and its slot if it has only
     /// one.
-    #[doc(hidden)]
     pub fn message_queue_slots(&self, project: &str, name: &str) -> Option<(QueueId, Option<Slot>)> {
         let catalog = self.inner.replicas.catalog.machine();
         let queue = catalog

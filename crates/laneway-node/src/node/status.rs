@@ -46,43 +46,36 @@ impl Node {
     }
 
     /// Like [`Self::readiness`], but partitions that are down because of other nodes do not count.
-    #[doc(hidden)]
     pub fn own_readiness(&self) -> Readiness {
         self.with_local_problems(self.inner.cluster.own_problems(self.inner.started.elapsed()))
     }
 
     /// Whether the cluster has other nodes.
-    #[doc(hidden)]
     pub fn has_peers(&self) -> bool {
         self.inner.cluster.has_peers()
     }
 
     /// Whether another node has just stopped responding, and may still hold clients' requests.
-    #[doc(hidden)]
     pub fn has_silent_peer(&self) -> bool {
         self.inner.cluster.has_silent_peer()
     }
 
     /// Whether another node has been silent for so long that it may be gone for good.
-    #[doc(hidden)]
     pub fn has_absent_peer(&self) -> bool {
         self.inner.started.elapsed() > SILENT_AFTER && self.inner.cluster.has_absent_peer()
     }
 
     /// Why clients should use another node, if they should. Cheap enough for every request.
-    #[doc(hidden)]
     pub fn avoid(&self) -> Option<Avoid> {
         self.inner.cluster.avoid()
     }
 
     /// Whether this node cannot serve, so that its connections should close.
-    #[doc(hidden)]
     pub fn is_withdrawn(&self) -> bool {
         self.inner.cluster.withdrawal.is_active.load(Ordering::Relaxed)
     }
 
     /// Resolves when this node withdraws, or after a pause if it already has.
-    #[doc(hidden)]
     pub fn withdrawn(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.is_withdrawn() {
@@ -94,7 +87,6 @@ impl Node {
     }
 
     /// If `fails_fast`, `request` waits for no leader while this node is withdrawn.
-    #[doc(hidden)]
     pub fn failing_fast<F: Future>(&self, fails_fast: bool, request: F) -> impl Future<Output = F::Output> {
         let flag = fails_fast.then(|| Arc::clone(&self.inner.cluster.withdrawal.is_active));
         FAIL_FAST.scope(flag, request)

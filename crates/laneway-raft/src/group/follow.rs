@@ -16,7 +16,6 @@ use crate::types::{Types, Vote};
 
 impl Group {
     /// Durably appends `entries` after `previous` (index, term and leader), without committing them.
-    #[doc(hidden)]
     pub fn feed(&self, previous: LogPosition, entries: Vec<WalEntry>) -> BoxFuture<'_, io::Result<()>> {
         let (term, leader) = entries
             .last()
@@ -33,7 +32,6 @@ impl Group {
     }
 
     /// Commits the log, which ends at `last`. The entries are applied afterwards.
-    #[doc(hidden)]
     pub fn commit_fed(&self, last: LogPosition) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(self.append_fed(AppendEntriesRequest {
             vote: Vote::new_committed(last.1, last.2),

@@ -67,7 +67,6 @@ impl Group {
     }
 
     /// The voters of the newest membership and of the last committed one. An election may need any of them.
-    #[doc(hidden)]
     #[must_use]
     pub fn needed_voters(&self) -> BTreeSet<u64> {
         let metrics = self.inner.raft.metrics();
@@ -79,7 +78,6 @@ impl Group {
     }
 
     /// The voter sets that each need a majority: one, or two in a joint membership.
-    #[doc(hidden)]
     #[must_use]
     pub fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
         let metrics = self.inner.raft.metrics();

@@ -35,7 +35,6 @@ impl PeerView {
 
 impl Peers {
     /// Whether any peer has a connection to this node's peer port.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_callers(&self) -> bool {
         let callers = self.inner.callers.lock();

@@ -109,7 +109,6 @@ impl Peers {
     }
 
     /// Drops the connections to `node` and dials its address again, which may lead to another process by now.
-    #[doc(hidden)]
     pub fn reconnect(&self, node: u16) {
         self.inner.book.0.send_modify(|peers| {
             if let Some(peer) = peers.get_mut(&node) {

@@ -21,7 +21,6 @@ pub(super) struct Fence {
 
 impl Peers {
     /// Disconnects these Raft ids and rejects them from now on. The caller makes that durable.
-    #[doc(hidden)]
     pub fn fence(&self, raft_ids: &BTreeSet<u64>) {
         self.inner
             .fence
@@ -30,14 +29,12 @@ impl Peers {
     }
 
     /// The Raft ids that this node rejects.
-    #[doc(hidden)]
     #[must_use]
     pub fn fenced(&self) -> BTreeSet<u64> {
         self.inner.fence.raft_ids.borrow().clone()
     }
 
     /// The peer that has fenced this node, if any. All connections are closed by then.
-    #[doc(hidden)]
     #[must_use]
     pub fn fenced_by(&self) -> Option<u16> {
         *self.inner.fence.rejected_by.borrow()

@@ -20,7 +20,6 @@ pub struct ForeignCluster {
 impl Peers {
     /// Dials `node` afresh, so the result is current. `None` if the node does not respond, accepts this one,
     /// or rejects it for another reason.
-    #[doc(hidden)]
     pub async fn foreign_cluster(&self, node: u16) -> Option<ForeignCluster> {
         let link = self.inner.link((node, Class::Bulk)).ok()?;
         let dialed = timeout(CONNECT_TIMEOUT, self.inner.dial(&link.address, Class::Bulk, node)).await;

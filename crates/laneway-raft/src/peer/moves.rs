@@ -36,7 +36,6 @@ impl Peers {
     }
 
     /// See [`Peers::set_vote_floor`].
-    #[doc(hidden)]
     #[must_use]
     pub fn vote_floor(&self, partition: PartitionId) -> Option<LogPosition> {
         self.inner.moves.floors.lock().get(&partition).copied()

@@ -23,29 +23,23 @@ impl FeatureLevel {
     /// Membership in the catalog, the replication factor and partition splits.
     pub const SCALE_OUT: Self = Self(2);
     /// Every stored form and peer call that release 0.3 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_3: Self = Self(3);
     /// Every stored form and peer call that release 0.4 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_4: Self = Self(4);
     /// Every stored form and peer call that release 0.5 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_5: Self = Self(5);
     /// Every stored form and peer call that release 0.6 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_6: Self = Self(6);
     /// Every stored form and peer call that release 0.7 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_7: Self = Self(7);
     /// Every stored form and peer call that release 0.8 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_8: Self = Self(8);
     /// Every stored form and peer call that release 0.9 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_9: Self = Self(9);
     /// Every stored form and peer call that release 0.10 adds.
-    #[doc(hidden)]
     pub const RELEASE_0_10: Self = Self(10);
+    /// The previous release's level. A node never acts below it, and migrates data that is older.
+    pub const FLOOR: Self = Self(9);
     /// The highest level of this build.
     pub const LATEST: Self = Self::RELEASE_0_10;
 }
@@ -116,7 +110,6 @@ impl Peers {
     }
 
     /// Whether only peers that support `level` may connect.
-    #[doc(hidden)]
     #[must_use]
     pub fn requires_level(&self, level: FeatureLevel) -> bool {
         self.inner.offer().levels.min >= level.0

@@ -11,7 +11,6 @@ use tokio::sync::watch;
 use super::CatalogHandle;
 use crate::fence::Fence;
 
-#[doc(hidden)]
 impl CatalogHandle {
     pub fn fence(&self) -> Option<Fence> {
         *self.fence.current.borrow()

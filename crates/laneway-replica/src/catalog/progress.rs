@@ -16,7 +16,6 @@ use crate::level::stored_level;
 const DUE_EVERY: u64 = 256;
 
 /// How far this node's replica of the catalog is, and how far the partitions must follow it.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub version: u64,
@@ -92,13 +91,11 @@ impl Progress {
 }
 
 impl CatalogHandle {
-    #[doc(hidden)]
     pub fn progress(&self) -> Progress {
         *self.progress.lock()
     }
 
     /// Records that this replica has reached `version`, which the leader has just reported as its own.
-    #[doc(hidden)]
     pub fn record_caught_up(&self, version: u64) {
         let mut progress = self.progress.lock();
         progress.has_caught_up |= progress.version >= version;

@@ -28,7 +28,6 @@ impl RegistryLog {
 impl CatalogHandle {
     /// The keys that changed after revision `from`, up to revision `to`. `None` if some are unknown: after a
     /// restart, a snapshot, the removal of an expired entry, or many later writes.
-    #[doc(hidden)]
     pub fn registry_changes(&self, table: Table, from: u64, to: u64) -> Option<Vec<u128>> {
         let writes = self.registry_log.0.lock();
         let mut newest_first = writes

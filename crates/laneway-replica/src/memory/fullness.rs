@@ -16,7 +16,6 @@ impl MemoryAccount {
         }
     }
 
-    #[doc(hidden)]
     pub fn fullness(&self, follower: Option<Report>) -> Fullness {
         self.capacity().fullness(self.stored_bytes(), follower)
     }
@@ -60,7 +59,6 @@ impl MemoryAccount {
     }
 
     /// Like [`Self::admit`], for definitions. They have one share together.
-    #[doc(hidden)]
     pub fn admit_definition(&self, kind: MemoryKind, growth: Growth, follower: Option<Report>) -> Admitted {
         self.admit_replicated(kind, growth, follower).or_else(|error| {
             let bytes = self.stored_bytes_of(RowKind::Definitions) + growth.bytes();

@@ -55,7 +55,6 @@ pub(crate) fn total(bytes: &BytesByStage) -> u64 {
     bytes.iter().sum()
 }
 
-#[doc(hidden)]
 impl MemoryAccount {
     /// The queues that get no room above the limit.
     pub fn queues_over_share(&self) -> Vec<QueueId> {

@@ -96,7 +96,6 @@ impl Drop for PartitionUsage {
     }
 }
 
-#[doc(hidden)]
 impl MemoryAccount {
     /// Leaves out the deliveries and the disk, which only a partition knows.
     pub fn usage_of(&self, owner: Option<Owner>) -> policy::Usage {

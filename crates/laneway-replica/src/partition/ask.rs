@@ -145,7 +145,6 @@ pub struct PartitionHandle {
     /// This replica leads and has applied its term's first entry, so it accepts requests.
     pub serving: AtomicBool,
     /// Some message has a corrected payload, so deliveries must look for corrections.
-    #[doc(hidden)]
     pub has_corrections: AtomicBool,
     pub applied_index: AtomicU64,
     /// The number of multi-partition transactions that are unfinished here.
@@ -153,20 +152,15 @@ pub struct PartitionHandle {
     /// Messages that this replica stored since the start of the process.
     pub stored: watch::Sender<u64>,
     /// When the first timer is due, while this replica serves.
-    #[doc(hidden)]
     pub next_timer: watch::Sender<Option<WallTime>>,
     /// When the first message of a message queue is due or may expire, while this replica serves.
-    #[doc(hidden)]
     pub next_message_due: watch::Sender<Option<WallTime>>,
-    #[doc(hidden)]
     pub ends: Ends,
-    #[doc(hidden)]
     pub occupancy: Occupancy,
     pub(crate) is_disk_low: AtomicBool,
     pub(crate) dormant_lanes: AtomicU64,
     pub(crate) dormant_jobs: AtomicU64,
     /// The messages that retention last deleted from a message queue. The proposer takes the number.
-    #[doc(hidden)]
     pub last_expired: AtomicU64,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
@@ -179,7 +173,6 @@ pub struct PartitionHandle {
     /// Held while exhausted messages are copied to a dead-letter queue.
     pub dead_lettering: tokio::sync::Mutex<()>,
     /// Held by a seek that lists many lanes, so that only one such list exists at a time.
-    #[doc(hidden)]
     pub seeking: tokio::sync::Mutex<()>,
     /// Lanes with messages that had no payload location when the checkpoint was loaded.
     gaps: Mutex<Vec<LaneId>>,
@@ -286,7 +279,6 @@ impl PartitionHandle {
     }
 
     /// The cache of the current actor.
-    #[doc(hidden)]
     pub fn pack_counts(&self) -> Result<Arc<Mutex<PackCountCache>>, RequestError> {
         let cache = self.link.current().pack_counts.clone();
         cache.ok_or_else(|| self.not_taken_up())

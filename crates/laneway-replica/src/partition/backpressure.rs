@@ -199,7 +199,6 @@ impl Running {
     }
 
     /// The highest priority that a receive would get now, or `None` if it would get nothing.
-    #[doc(hidden)]
     pub fn top_priority(&self, queue: QueueId) -> Option<u8> {
         if self.allowance(queue) == 0 {
             priority(&self.machine, self.retry_lanes(queue, None).next()?)

@@ -26,7 +26,6 @@ pub struct Ends {
     failures: Mutex<Vec<FailedAttempt>>,
 }
 
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct EndedJob {
     pub queue: QueueId,
@@ -36,7 +35,6 @@ pub struct EndedJob {
     pub times_us: Option<(u64, u64)>,
 }
 
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct FailedAttempt {
     pub queue: QueueId,
@@ -53,13 +51,11 @@ pub struct EndWatch<'a> {
 }
 
 /// The id under which a key's writes are signalled. A collision only causes another read.
-#[doc(hidden)]
 pub fn key_id(key: &Key) -> u128 {
     xxh3_128(key.as_str().as_bytes())
 }
 
 /// The id under which everything is signalled that a job's followers are told.
-#[doc(hidden)]
 pub fn change_id(job: u128) -> u128 {
     !job
 }
@@ -111,12 +107,10 @@ impl Ends {
         }
     }
 
-    #[doc(hidden)]
     pub fn take_failures(&self) -> Vec<FailedAttempt> {
         std::mem::take(&mut self.failures.lock())
     }
 
-    #[doc(hidden)]
     pub fn take_notes(&self) -> Vec<EndedJob> {
         std::mem::take(&mut self.notes.lock())
     }

@@ -40,7 +40,6 @@ impl Running {
     }
 
     /// The lane's first message that some group has not settled. Without groups, none is settled.
-    #[doc(hidden)]
     pub fn first_unsettled(&self, lane: LaneId, view: LaneView<'_>) -> Offset {
         let cursors = self.machine.groups_on(lane).map(|(_, group)| group.cursor);
         cursors.min().unwrap_or(view.head).max(view.head)

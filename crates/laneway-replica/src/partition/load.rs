@@ -8,13 +8,11 @@ use super::{PartitionHandle, Running};
 use crate::load::{Count, Work};
 
 impl PartitionHandle {
-    #[doc(hidden)]
     pub fn work(&self) -> Work {
         self.link.meter.lock().work
     }
 
     /// The top queue and the top three lanes since the last call, if they got a tenth of the messages.
-    #[doc(hidden)]
     pub fn take_hottest(&self) -> Vec<Count> {
         self.link.meter.lock().take_hottest()
     }

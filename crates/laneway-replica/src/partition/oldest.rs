@@ -22,7 +22,6 @@ const RECEIVES_MAX: u32 = 2;
 
 impl Running {
     /// The time and lane of the next `count` messages, oldest first. `None` if the lanes must take turns.
-    #[doc(hidden)]
     pub fn oldest_messages(&self, queue: QueueId, count: usize) -> Option<Vec<(WallTime, LaneId)>> {
         let lanes = self.machine.messages().interchangeable_lanes(queue)?;
         self.merge_by_age(&lanes, count)

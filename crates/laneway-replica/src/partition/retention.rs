@@ -44,7 +44,6 @@ impl Running {
     }
 
     /// Whether the next passes will delete messages.
-    #[doc(hidden)]
     pub fn has_trims_due(&self) -> bool {
         let mut scan = LaneScan::new(None);
         while !scan.is_done() {

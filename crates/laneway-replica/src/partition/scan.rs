@@ -23,7 +23,6 @@ pub trait LaneVisitor: Send + 'static {
 impl Running {
     /// The stored bytes of some lanes of a lane queue from `first` on, and where to continue. `with_pins`
     /// adds the dead letters that retention has passed.
-    #[doc(hidden)]
     pub fn lane_bytes_from(&self, queue: QueueId, first: LaneId, with_pins: bool) -> (u64, Option<LaneId>) {
         self.lane_sizes.lock().step(&self.machine, queue, first, |lane| {
             if with_pins {

@@ -39,7 +39,6 @@ pub(super) type DeferredDeletes = VecDeque<(u64, StoreChange)>;
 
 impl PartitionHandle {
     /// [`Self::ask`] for a transaction on lane queues. `has_acks` says whether any of its parts acks.
-    #[doc(hidden)]
     pub async fn ask_bundle(&self, lanes: BundleAsk, has_acks: bool) -> Result<At<Reply>, RequestError> {
         let bytes = lanes.bytes();
         let request = Request {
@@ -50,7 +49,6 @@ impl PartitionHandle {
     }
 
     /// [`Self::ask_bundle`] with state operations or message queues, whose payloads are ranges of `frames`.
-    #[doc(hidden)]
     pub async fn ask_with_state(
         &self,
         lanes: BundleAsk,

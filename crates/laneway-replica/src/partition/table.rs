@@ -39,7 +39,6 @@ impl PartitionHandle {
     }
 
     /// On the leader, starts to copy the catalog's changes up to `version`, also those that are deferred.
-    #[doc(hidden)]
     pub fn request_catalog(&self, version: u64) {
         self.catalog_requested
             .send_modify(|requested| *requested = version.max(*requested));

@@ -72,7 +72,6 @@ fn settle_parts(ask: &mut Ask) -> Option<&mut Vec<SettlePart>> {
 }
 
 /// A transaction id as a dead letter stores it while memory is short. The hash keeps different ids apart.
-#[doc(hidden)]
 pub fn shortened_id(id: &str) -> String {
     if id.len() <= ID_BYTES_MAX {
         return id.to_owned();

@@ -19,7 +19,6 @@ use crate::partition::{LaneVisitor, PartitionHandle, Running};
 const REBUILD_WAIT: Duration = Duration::from_secs(20);
 
 /// The first offset pushed at or after `at`, in each lane of a queue or `only` one. 0 may be omitted.
-#[doc(hidden)]
 pub async fn starts_at(
     partition: &Arc<PartitionHandle>,
     queue: QueueId,

@@ -58,7 +58,6 @@ impl Replicas {
     }
 
     /// Like [`Self::open_empty`], even if a local replica has yet to apply the split that creates it.
-    #[doc(hidden)]
     pub async fn open_without_fork(&self, id: PartitionId) -> Result<(), OpenError> {
         self.skip_fork(id).await?;
         self.open_partition(id).await

@@ -11,7 +11,6 @@ use crate::memory::MemoryAccount;
 use crate::memory::policy::{Fullness, Report};
 use crate::partition::PartitionHandle;
 
-#[doc(hidden)]
 impl Replicas {
     pub fn memory(&self) -> &MemoryAccount {
         &self.context.memory
@@ -33,7 +32,6 @@ impl Replicas {
         queues
     }
 
-    #[doc(hidden)]
     pub fn dormant_jobs(&self) -> u64 {
         let partitions = self.partitions().into_iter();
         partitions.map(|it| it.dormant_jobs.load(Ordering::Relaxed)).sum()

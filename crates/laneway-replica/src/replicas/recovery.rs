@@ -34,7 +34,6 @@ type Rewritten = Result<(), Box<dyn Error + Send + Sync>>;
 
 impl Replicas {
     /// A number that changes with every split here. `None` while a split's child is not open yet.
-    #[doc(hidden)]
     pub fn settled_forks(&self) -> Option<u64> {
         self.context.forks.settled()
     }
@@ -42,7 +41,6 @@ impl Replicas {
     /// Appends the entries that make this replica the only voter. The position is where its log ended when
     /// the caller chose it. Fails without a change if the group has had another leader since. Not cancel
     /// safe.
-    #[doc(hidden)]
     pub async fn force_group(
         &self,
         id: PartitionId,
@@ -62,7 +60,6 @@ impl Replicas {
     /// Recreates, empty, a partition that has no replica left. `split` is the last one that it took part in.
     ///
     /// Fails without a change if this node has a log of it. Not cancel safe.
-    #[doc(hidden)]
     pub async fn recreate_partition(
         &self,
         id: PartitionId,

@@ -103,7 +103,6 @@ impl Replicas {
     }
 
     /// Like [`Replicas::start`], with the background tasks under `runner`.
-    #[doc(hidden)]
     pub fn start_supervised(
         setup: Setup,
         runner: Arc<dyn Supervise>,

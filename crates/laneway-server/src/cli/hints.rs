@@ -13,7 +13,6 @@ const LISTEN: &str = "--listen takes the address with its port, such as `--liste
 const URL: &str = "--url takes the node's address with its port, such as `--url 127.0.0.1:7000`";
 
 /// Names the right command or flag in the error that parsing this process's arguments gave.
-#[doc(hidden)]
 pub fn add_hint(error: &mut clap::Error) {
     let wrong = error.get(ContextKind::InvalidSubcommand);
     let wrong = wrong.or_else(|| error.get(ContextKind::InvalidArg));

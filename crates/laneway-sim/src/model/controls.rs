@@ -51,7 +51,6 @@ impl Group {
 
 impl Model {
     /// A group's parking row on a lane.
-    #[doc(hidden)]
     pub fn parking(&self, lane: LaneId, group: &str) -> Option<&Parking> {
         let groups = &self.lanes[self.lane_at(lane)?].groups;
         groups.iter().find(|at| at.name == group)?.parking.as_ref()

@@ -51,7 +51,6 @@ pub(super) fn check_history<'a>(
 
 impl Model {
     /// Compares the failures of every unsettled message and dead letter with the machine's.
-    #[doc(hidden)]
     pub fn check_histories(&self, machine: &PartitionMachine) -> Result<(), String> {
         for lane in self.lanes.iter().filter(|lane| self.is_live(lane.queue)) {
             for group in &lane.groups {

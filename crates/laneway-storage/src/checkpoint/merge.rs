@@ -17,7 +17,6 @@ impl CheckpointStore {
     ///
     /// The rows of every file must ascend by `sort_key`. `cut` is the one that the last checkpoint was
     /// written with. After an error or a crash, the manifest lists either the old deltas or the new one.
-    #[doc(hidden)]
     pub fn merge_deltas<K: Ord + Clone>(
         &self,
         sort_key: fn(&[u8]) -> Option<K>,

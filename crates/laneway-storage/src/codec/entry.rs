@@ -57,7 +57,6 @@ pub fn encode_entry(origin: Origin, entry: &Entry) -> Bytes {
 }
 
 /// Like [`encode_entry`], for a blob that is still in parts.
-#[doc(hidden)]
 pub fn encode_entry_from(origin: Origin, stamps: Stamps, commands: &[Command], blob: &[Bytes]) -> Bytes {
     let encode = |out: &mut Vec<u8>| {
         for command in commands {

@@ -71,7 +71,6 @@ impl Envelope {
 
     /// Like [`Self::push_frame`], with a transaction id, which the payload store returns in the message's
     /// header.
-    #[doc(hidden)]
     pub fn push_frame_with_id(&self, out: &mut Vec<u8>, transaction_id: &str, body: &[u8]) {
         // Both lengths are patched afterwards, which saves a copy of the body.
         let frame_at = out.len();

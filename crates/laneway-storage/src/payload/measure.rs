@@ -163,7 +163,6 @@ impl PayloadStore {
     ///
     /// A block of a backlog file has only its last time in the index. Its other times are interpolated from
     /// the run before it, or else from `lane_start`.
-    #[doc(hidden)]
     pub fn estimate_stamp(
         &self,
         lane: LaneId,
@@ -227,7 +226,6 @@ impl PayloadStore {
 
     /// [`PayloadStore::retained_bytes`], plus the pinned messages below the lane's head, such as dead
     /// letters.
-    #[doc(hidden)]
     pub fn retained_and_pinned_bytes(&self, lane: LaneId) -> u64 {
         let pinned: u64 = {
             let index = self.index();
@@ -252,7 +250,6 @@ impl PayloadStore {
     }
 
     /// An upper bound of the lanes that are in memory only because they have messages in the WAL.
-    #[doc(hidden)]
     pub fn lanes_in_wal(&self) -> u64 {
         let index = self.index();
         let segments = index

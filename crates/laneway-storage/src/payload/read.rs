@@ -68,7 +68,6 @@ struct Lookup {
 
 /// Makes several reads, which load a block that they share only once. No account covers the blocks that it
 /// keeps, so it must not outlive one blocking call.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct PayloadReader<'a> {
     store: &'a PayloadStore,
@@ -96,7 +95,6 @@ impl PayloadReader<'_> {
 }
 
 impl PayloadStore {
-    #[doc(hidden)]
     pub fn reader(&self) -> PayloadReader<'_> {
         PayloadReader {
             store: self,

@@ -18,7 +18,6 @@ pub(super) struct FailedRead {
 
 impl PayloadStore {
     /// Whether a read keeps failing, for any reason. [`PayloadStore::compact`] repeats it until it succeeds.
-    #[doc(hidden)]
     pub fn is_unreadable(&self) -> bool {
         self.failed_read().is_some_and(|failed| failed.retry_failed)
     }

@@ -65,7 +65,6 @@ impl PayloadStore {
     }
 
     /// Passes every payload in the backlog files in use to `visit`, also those of deleted messages. Blocking.
-    #[doc(hidden)]
     pub fn visit_backlog(&self, visit: &mut dyn FnMut(&Bytes)) -> Result<(), FileError> {
         for number in self.begin_scrub().files {
             match self.visit_file(number, visit) {

@@ -59,7 +59,6 @@ impl SimVfs {
     }
 
     /// Bytes read from open files so far.
-    #[doc(hidden)]
     pub fn read_bytes(&self) -> u64 {
         self.lock().read_bytes
     }

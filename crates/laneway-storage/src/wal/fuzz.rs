@@ -6,7 +6,6 @@ use super::replay::Replay;
 /// Scans and replays arbitrary bytes as a segment. Only for `cargo xtask fuzz` and tests.
 ///
 /// Returns the number of valid records. Never panics, and uses memory in proportion to `bytes`.
-#[doc(hidden)]
 pub fn fuzz_segment(bytes: &[u8]) -> usize {
     let mut replay = Replay::default();
     let mut records = 0;

@@ -24,7 +24,6 @@ const COPY_BYTES_MAX: u32 = 4 << 20;
 
 impl CatalogMachine {
     /// Whether the broker created the queue for a queue or topic that still exists.
-    #[doc(hidden)]
     pub fn is_implicit_with_source(&self, queue: &Queue) -> bool {
         let topic = queue.get(Setting::FAILED_COPIES_OF);
         queue.has(Flag::KeepsDeadJobs)
@@ -33,7 +32,6 @@ impl CatalogMachine {
     }
 
     /// Whether the broker created the queue for a queue or topic that is gone, and nothing else uses it.
-    #[doc(hidden)]
     pub fn is_orphan(&self, queue: &Queue) -> bool {
         queue.has(Flag::KeepsDeadJobs)
             && !self.is_implicit_with_source(queue)
@@ -49,7 +47,6 @@ impl CatalogMachine {
     }
 
     /// The queue that the broker has created for the topic's undeliverable copies.
-    #[doc(hidden)]
     pub fn failed_copies_queue<'a>(&'a self, topic: &'a TopicSource) -> Option<&'a Arc<Queue>> {
         let stem = format!("{}-", topic.name);
         let prefix = &stem[..stem.floor_char_boundary(STEM_BYTES_MIN)];

@@ -110,7 +110,6 @@ impl MessageCatalog {
 
     /// The policy of the queue's unfinished redrive. SQS move tasks and redrives begun below feature level 3
     /// have none.
-    #[doc(hidden)]
     pub fn on_expired(&self, queue: QueueId) -> Option<OnExpired> {
         let AdminRow::OnExpired(on_expired) = self.row(AdminKey::OnExpired(queue))? else {
             return None;

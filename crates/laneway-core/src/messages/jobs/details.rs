@@ -135,7 +135,6 @@ pub struct JobSpec {
 }
 
 /// A hash of the API key or JWT subject that sent a job or workflow.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SenderId(pub NonZeroU64);
 

@@ -37,7 +37,6 @@ impl<'a> Dormant<'a> {
     }
 }
 
-#[doc(hidden)]
 impl PartitionMachine {
     pub fn dormant_lanes(&self) -> usize {
         self.index.dormant.lanes

@@ -20,7 +20,6 @@ impl MessageTables {
     }
 
     /// Whether jobs have failed at their own limit, and the queue has no dead-letter queue to keep them.
-    #[doc(hidden)]
     pub fn needs_dead_letter_queue(&self, queue: &Queue) -> bool {
         let target = queue.settings.dead_letter.as_ref();
         !self.index.queues[&queue.queue_id()].movable.is_empty()
@@ -29,7 +28,6 @@ impl MessageTables {
     }
 
     /// Whether an exhausted message has attempts left, so that its worker or its expiry has ended it.
-    #[doc(hidden)]
     pub fn has_attempts_left(&self, queue: &Queue, message: MessageView<'_>) -> bool {
         let own = self.own_retry(queue.queue_id(), message.position);
         !own.is_exhausted(&queue.settings, message.receive_count())

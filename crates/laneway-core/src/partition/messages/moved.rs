@@ -32,7 +32,6 @@ fn tag(id: MessageId) -> u64 {
 
 impl Age {
     /// The same age with a tag of the message's id. It keeps its place among all ages of other ranks.
-    #[doc(hidden)]
     #[must_use]
     pub fn tagged(self, id: MessageId) -> Self {
         if self.rank.0 & TAGGED != 0 {
@@ -108,7 +107,6 @@ impl QueueIndex {
     }
 }
 
-#[doc(hidden)]
 impl MessageTables {
     /// The moved messages whose tag is that of `id`. Only the stored message can tell whether it has the id.
     pub fn moved_with_tag(&self, queue: QueueId, id: MessageId) -> impl Iterator<Item = Position> {

@@ -85,7 +85,6 @@ impl OrderIndex {
 
 impl MessageTables {
     /// The visible messages of a live lane of a standard queue, in the order of its next fair receive.
-    #[doc(hidden)]
     pub fn in_delivery_order(&self, lane: LaneId) -> impl Iterator<Item = MessageView<'_>> {
         self.in_order(lane, Order::Fair, true)
     }

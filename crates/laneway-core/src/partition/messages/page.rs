@@ -91,7 +91,6 @@ impl MessageTables {
     }
 
     /// The queue's delivery records that count towards its limits.
-    #[doc(hidden)]
     pub fn limited_records(&self, queue: QueueId) -> u64 {
         self.index.queues.get(&queue).map_or(0, |index| {
             index.counts.tracked - if self.has_free_cancels { index.holes } else { 0 }
@@ -99,7 +98,6 @@ impl MessageTables {
     }
 
     /// Whether `FreeCancels` would make a difference.
-    #[doc(hidden)]
     pub fn needs_free_cancels(&self) -> bool {
         !self.has_free_cancels
             && (self.dormant_jobs() > 0 || self.index.queues.values().any(|index| index.holes > 0))

@@ -13,12 +13,10 @@ use crate::partition::LoadError;
 const ERROR_DEFAULT: &str = "max receives exceeded";
 
 impl MessageTables {
-    #[doc(hidden)]
     pub fn parking(&self, lane: LaneId) -> Option<&Parking> {
         self.parking.get(&lane)
     }
 
-    #[doc(hidden)]
     pub fn lane_named(&self, queue: QueueId, name: &LaneName) -> Option<LaneId> {
         self.index.queues.get(&queue)?.names.get(name).copied()
     }

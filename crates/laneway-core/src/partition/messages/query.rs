@@ -75,7 +75,6 @@ impl MessageTables {
     }
 
     /// The queues that have a lane here, and so may have messages.
-    #[doc(hidden)]
     pub fn queues_with_lanes(&self) -> impl Iterator<Item = &Arc<Queue>> {
         self.index.queues.keys().map(|id| &self.queues[id].queue)
     }
@@ -167,7 +166,6 @@ impl MessageTables {
     }
 
     /// The receipts of the queue's messages in flight.
-    #[doc(hidden)]
     pub fn receipts_in_flight(&self, queue: QueueId) -> impl Iterator<Item = Receipt> {
         let index = self.index.queues.get(&queue);
         let pages = index.into_iter().flat_map(|index| &index.deadlines);
@@ -222,7 +220,6 @@ impl MessageTables {
     }
 
     /// The unsettled messages of all lanes of a queue from a position on, in position order.
-    #[doc(hidden)]
     pub fn queue_messages_from(
         &self,
         queue: QueueId,
@@ -236,7 +233,6 @@ impl MessageTables {
     }
 
     /// The messages of one lane that have a record, from a position on. Some may be settled.
-    #[doc(hidden)]
     pub fn tracked_from(&self, from: Position) -> impl Iterator<Item = MessageView<'_>> {
         let pages = self.pages.range(from.page()..=Position::end_of(from.lane));
         pages

@@ -12,7 +12,6 @@ const SWEEP_ENTRIES_MIN: usize = 64;
 /// Interns the initial state of each version of a queue. Clones are handles of one pool.
 ///
 /// It only exchanges a value for an equal one, so a machine behaves the same with any pool.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct QueuePool(Arc<Mutex<Entries>>);
 

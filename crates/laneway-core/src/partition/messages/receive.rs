@@ -224,7 +224,6 @@ impl MessageTables {
 
     /// The ready lanes of the top priority, if a receive may choose freely among them. `None` if they must
     /// take turns, because one has a FIFO group, tenant or repeater, or if they are too many to compare.
-    #[doc(hidden)]
     pub fn interchangeable_lanes(&self, queue: QueueId) -> Option<Vec<LaneId>> {
         let top = self.top_priority(queue);
         let mut lanes = Vec::new();

@@ -38,7 +38,6 @@ impl MessageTables {
 
     /// The command that makes the queue's held batch visible again, unless it has none or it belongs to
     /// `running`.
-    #[doc(hidden)]
     pub fn release_batch(&self, queue: QueueId, running: Option<ResourceId>) -> Option<MessageCommand> {
         let redrive = self.queue(queue)?.redrive?.id;
         let (_, progress) = self.redrive(queue, redrive)?;

@@ -26,13 +26,11 @@ impl MessageTables {
     }
 
     /// Whether `LaneChoice::AllRetries` would find a message in the lane.
-    #[doc(hidden)]
     pub fn has_any_retry_due(&self, queue: QueueId, lane: LaneId) -> bool {
         self.due_retries(queue, lane, 1, Choice::AllRetries(&[])) > 0
     }
 
     /// Whether a message that was delivered before is ready again. It looks at the first `lanes` candidates.
-    #[doc(hidden)]
     pub fn has_redelivery_due(&self, queue: QueueId, lanes: usize) -> bool {
         let mut candidates = self.retry_candidates(queue, LaneId(0)).take(lanes);
         candidates.any(|lane| self.has_any_retry_due(queue, lane))

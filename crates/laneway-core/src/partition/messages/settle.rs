@@ -22,7 +22,6 @@ type Rules<'a> = (JobRetry, &'a Settings);
 
 impl MessageTables {
     /// Whether the receipt is that of a delivery in flight.
-    #[doc(hidden)]
     pub fn check_receipt(&self, queue: QueueId, receipt: Receipt, now: LeaseTime) -> SettleResult {
         let message = self
             .message_at(queue, receipt.position)

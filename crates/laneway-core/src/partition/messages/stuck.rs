@@ -77,7 +77,6 @@ fn is_stuck(record: &Delivery) -> bool {
 impl MessageTables {
     /// The stuck groups of a FIFO queue. In a standard queue no message waits for another, so each stuck
     /// message counts.
-    #[doc(hidden)]
     pub fn stuck_lanes(&self, queue: QueueId) -> u64 {
         let Some((row, index)) = self.queue(queue).zip(self.index.queues.get(&queue)) else {
             return 0;
@@ -91,7 +90,6 @@ impl MessageTables {
 
     /// The first unsettled messages of the `limit` lanes that are stuck the longest, and of the `limit`
     /// oldest lanes. Each comes with a time before which it was not appended.
-    #[doc(hidden)]
     pub fn oldest_heads(
         &self,
         queue: QueueId,
@@ -110,7 +108,6 @@ impl MessageTables {
     }
 
     /// The first `limit` stuck messages after a sort key, in the order of their first receives.
-    #[doc(hidden)]
     pub fn peek_stuck(
         &self,
         queue: QueueId,
@@ -144,7 +141,6 @@ impl MessageTables {
     }
 
     /// The unsettled messages of a live FIFO group.
-    #[doc(hidden)]
     pub fn group_backlog(&self, id: LaneId) -> u64 {
         let lane = &self.lanes[&id];
         let tracked = self.index.queues[&lane.queue].stuck.tracked.get(&id);

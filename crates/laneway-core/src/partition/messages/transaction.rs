@@ -144,7 +144,6 @@ impl PartitionMachine {
     }
 
     /// The FIFO groups that a part sends to.
-    #[doc(hidden)]
     pub fn fifo_groups<'a>(
         &self,
         part: &'a MessagePart,
@@ -158,7 +157,6 @@ impl PartitionMachine {
     }
 
     /// The lanes and FIFO groups that a prepared transaction appends to.
-    #[doc(hidden)]
     pub fn prepared_lanes(&self, id: BundleId) -> impl Iterator<Item = (QueueId, &str)> {
         let pushes = self
             .prepared(id)

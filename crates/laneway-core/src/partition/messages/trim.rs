@@ -44,7 +44,6 @@ impl MessageTables {
     }
 
     /// The lanes that retention applies to, oldest first.
-    #[doc(hidden)]
     pub fn expiring_lanes(&self, queue: QueueId) -> impl Iterator<Item = (LaneId, &MessageLane)> {
         let index = self.index.queues.get(&queue).into_iter();
         let keys = index.flat_map(|index| &index.expiring_lanes);

@@ -52,7 +52,6 @@ pub struct ScopeSize {
     pub bytes: u64,
 }
 
-#[doc(hidden)]
 impl PartitionMachine {
     /// The reply to a transaction that only reads. `None` if it must go through the log, because it met a
     /// record whose expiry is not committed yet. A later leader with a slower clock would otherwise bring

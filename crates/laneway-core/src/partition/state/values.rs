@@ -103,7 +103,6 @@ impl PartitionMachine {
     }
 
     /// Like [`Self::retained_span`], and also for the lanes that hold values and the lists of jobs.
-    #[doc(hidden)]
     pub fn payload_span(&self, lane: LaneId) -> Option<(Offset, Offset)> {
         if lane != value_lane(lane.slot()) {
             return self
@@ -115,7 +114,6 @@ impl PartitionMachine {
     }
 
     /// The pinned payloads of live lanes that must exist.
-    #[doc(hidden)]
     pub fn pinned_payloads(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
         // Retention can delete a message between the proposal and the entry that dead-letters it for its
         // expired leases.

@@ -55,7 +55,6 @@ pub struct Deleted {
 
 impl Inspector {
     /// Describes a head, with its payload.
-    #[doc(hidden)]
     pub fn head<'a>(
         &'a self,
         scope: Scope<'a>,
@@ -68,7 +67,6 @@ impl Inspector {
     }
 
     /// Returns the head as it was, and whether anything changed.
-    #[doc(hidden)]
     pub fn act_on_head<'a>(
         &'a self,
         scope: Scope<'a>,
@@ -106,7 +104,6 @@ impl Inspector {
     }
 
     /// Deletes a message wherever it is in its lane, for all consumers.
-    #[doc(hidden)]
     pub fn delete_message<'a>(
         &'a self,
         scope: Scope<'a>,

@@ -43,7 +43,6 @@ fn rank(head: &Head) -> Rank {
 
 impl Inspector {
     /// Each partition returns up to `skip + limit` rows, so the caller must bound both.
-    #[doc(hidden)]
     pub fn stuck_lanes<'a>(
         &'a self,
         scope: Scope<'a>,

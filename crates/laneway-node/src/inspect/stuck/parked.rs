@@ -42,7 +42,6 @@ pub struct ParkedGroups {
 }
 
 impl Inspector {
-    #[doc(hidden)]
     pub fn parked_groups<'a>(
         &'a self,
         scope: Scope<'a>,
@@ -82,7 +81,6 @@ impl Inspector {
 
     /// Returns how many lanes it is known to have resumed. After an error some may be done, and a repeat does
     /// the rest.
-    #[doc(hidden)]
     pub fn resume_parked<'a>(
         &'a self,
         scope: Scope<'a>,

@@ -29,7 +29,6 @@ pub(in crate::messages) struct PauseEnds {
 
 impl Messages {
     /// Stops a group's deliveries for some seconds, or until it is resumed. It replaces an earlier pause.
-    #[doc(hidden)]
     pub fn pause_group<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -51,7 +50,6 @@ impl Messages {
         })
     }
 
-    #[doc(hidden)]
     pub fn resume_group<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -66,7 +64,6 @@ impl Messages {
     }
 
     /// Gives a group a limit in place of the queue's per-key limit. One that is not set removes it.
-    #[doc(hidden)]
     pub fn limit_group<'a>(
         &'a self,
         queue: &'a QueueRef,

@@ -58,7 +58,6 @@ impl GroupCounts {
 
 impl Messages {
     /// The groups that have messages, a pause or a limit. With `only`, that group, whatever it has.
-    #[doc(hidden)]
     pub fn list_groups<'a>(
         &'a self,
         queue: &'a QueueRef,

@@ -18,7 +18,6 @@ const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Messages {
     /// Omits the jobs that are not ready, that wait only for a worker, or whose reason cannot be read now.
-    #[doc(hidden)]
     pub fn job_holds<'a>(
         &self,
         jobs: impl Iterator<Item = &'a JobView>,

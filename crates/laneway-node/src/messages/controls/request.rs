@@ -17,7 +17,6 @@ const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
 
 impl Messages {
     /// Whether a send would accept the message.
-    #[doc(hidden)]
     pub fn check_outgoing(&self, queue: &Queue, outgoing: &Outgoing) -> Result<(), Error> {
         self.check_controls(queue, outgoing)?;
         validate::message(queue, &outgoing.message, self.attribute_prefix())
@@ -60,19 +59,16 @@ impl Messages {
         }
     }
 
-    #[doc(hidden)]
     pub fn now(&self) -> WallTime {
         WallTime(self.replicas.clock.wall_us())
     }
 
     /// Whether the cluster's feature level allows job controls.
-    #[doc(hidden)]
     pub fn has_controls(&self) -> bool {
         self.router.feature_level() >= FeatureLevel::RELEASE_0_3
     }
 
     /// Rejects job controls below feature level 3.
-    #[doc(hidden)]
     pub async fn require_controls(&self, feature: &str) -> Result<(), RequestError> {
         Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, feature)).await
     }
@@ -118,7 +114,6 @@ impl Messages {
     }
 
     /// Removes the sequence numbers of a source that has ended. An error only leaves a small row behind.
-    #[doc(hidden)]
     pub async fn forget_source(&self, queue: &Queue, source: u128) {
         let forget = Apply::new(queue, None, Operation::Control(ControlOp::ForgetSource(source)));
         Box::pin(

@@ -136,7 +136,6 @@ impl Leader<'_> {
 impl Messages {
     /// Moves a message that is not in flight to another time, or with `None` deletes it. Returns when it is
     /// due. A dead letter is never moved, and deleted only with `deletes_dead_letter`.
-    #[doc(hidden)]
     pub async fn change_message(
         &self,
         queue: &QueueRef,

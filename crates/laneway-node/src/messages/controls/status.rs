@@ -224,7 +224,6 @@ impl ControlView {
 
 impl Messages {
     /// The job counts of each queue. Empty below feature level 3.
-    #[doc(hidden)]
     pub async fn control_counts(&self, queues: &[Arc<Queue>]) -> Result<Vec<ControlCounts>, Error> {
         if !self.has_controls() || queues.is_empty() {
             return Ok(Vec::new());
@@ -243,7 +242,6 @@ impl Messages {
     }
 
     /// Like [`Self::peek`], with each message's job controls.
-    #[doc(hidden)]
     pub async fn peek_controls(
         &self,
         queue: &QueueRef,
@@ -323,7 +321,6 @@ impl Messages {
     }
 
     /// How long this node has seen each current limit hold back messages, since it started.
-    #[doc(hidden)]
     pub fn throttled_times(&self) -> Vec<(Arc<Queue>, Wait, Duration)> {
         let (mut seen, mut times) = (self.throttling.lock(), Vec::new());
         self.catalog(|catalog| {

@@ -116,7 +116,6 @@ impl MatchedJobs {
     }
 }
 
-#[doc(hidden)]
 impl Messages {
     /// The next matching jobs to which `action` applies. Without an action, they are only counted.
     pub fn match_jobs<'a>(

@@ -27,7 +27,6 @@ pub(crate) struct FindDeclared(QueueId, Names);
 
 impl Messages {
     /// Notes the names in a worker's renewal. They are a form, which is decoded only when a job needs it.
-    #[doc(hidden)]
     pub fn renew_job_names(&self, queue: &QueueRef, form: Arc<str>) {
         if let Ok(queue) = self.find(queue) {
             self.record_job_names(&queue, form, Duration::ZERO);

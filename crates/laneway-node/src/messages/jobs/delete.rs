@@ -32,7 +32,6 @@ pub struct DeletedBatch {
     pub next_cursor: Option<String>,
 }
 
-#[doc(hidden)]
 impl Messages {
     /// Deletes the next batch of matching records, or only counts it. Repeating a call is safe.
     pub fn delete_records<'a>(

@@ -42,7 +42,6 @@ impl Messages {
     }
 
     /// The job that holds a unique key. Needs feature level 7.
-    #[doc(hidden)]
     pub fn unique_job<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -71,7 +70,6 @@ impl Messages {
     }
 
     /// The caller has found the message, and may read it. Empty below feature level 5.
-    #[doc(hidden)]
     pub fn job_label(&self, message: Position) -> Response<'_, JobLabel> {
         Box::pin(async move {
             if !self.router.has_level(FeatureLevel::RELEASE_0_5).await? {

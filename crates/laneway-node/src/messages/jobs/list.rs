@@ -23,7 +23,6 @@ pub(super) const LISTED_JOB_BYTES: u64 = 8 << 10;
 /// However many partitions share a scan, each may return this many jobs.
 const PARTITION_JOBS_MIN: usize = 16;
 
-#[doc(hidden)]
 impl Messages {
     /// Jobs without their values. A page may be short or empty and still have a cursor.
     pub fn jobs<'a>(&'a self, mut filter: JobFilter, page: &'a PageRequest) -> Response<'a, Page<JobStatus>> {

@@ -227,7 +227,6 @@ impl Names {
     }
 }
 
-#[doc(hidden)]
 impl Messages {
     /// Of the queues that still exist.
     pub fn job_totals(&self) -> Vec<JobTotals> {

@@ -298,7 +298,6 @@ impl AtLeader for HasJob {
     }
 }
 
-#[doc(hidden)]
 impl Messages {
     /// Reads a job, once it has ended or the wait is over.
     pub fn job<'a>(

@@ -88,7 +88,6 @@ pub(crate) fn check(
 
 impl Messages {
     /// Rejects a request below the feature level that its fields need.
-    #[doc(hidden)]
     pub async fn require_job_fields(&self, job: JobRequest) -> Result<(), RequestError> {
         if job.is_set() {
             Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_5, FIELDS)).await?;

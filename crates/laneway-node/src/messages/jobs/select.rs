@@ -114,7 +114,6 @@ impl JobSelection {
 
 impl Messages {
     /// Like [`Self::jobs`], with the whole filter.
-    #[doc(hidden)]
     pub fn selected_jobs<'a>(
         &'a self,
         mut selection: JobSelection,

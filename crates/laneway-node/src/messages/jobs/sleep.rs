@@ -25,7 +25,6 @@ use crate::routing::{AtLeader, RetryDeadline, Route};
 impl Messages {
     /// Lets the job of each receipt sleep for so many seconds, and returns the results in request order. It
     /// is safe to repeat. `logs` is empty, or has an item for each receipt.
-    #[doc(hidden)]
     pub fn sleep_jobs<'a>(
         &'a self,
         queue: &'a QueueRef,

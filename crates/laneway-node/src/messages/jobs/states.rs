@@ -26,7 +26,6 @@ pub struct CountedJobs {
     pub unsearched: Option<u64>,
 }
 
-#[doc(hidden)]
 impl Messages {
     /// One batch of counts. Needs feature level 8.
     pub fn count_job_states<'a>(

@@ -17,7 +17,6 @@ use crate::messages::{Error, ErrorCode, Messages, Queue};
 impl Messages {
     /// Stores a signal for the job's next run, and ends its sleep. A repeat with the same key succeeds
     /// without effect, even if the job has ended since.
-    #[doc(hidden)]
     pub fn wake_job<'a>(
         &'a self,
         job: &'a JobView,

@@ -23,7 +23,6 @@ const POLL_PAUSE: Duration = Duration::from_millis(500);
 impl Messages {
     /// Waits until some of these deliveries have ended, and returns their indexes. It changes nothing, and
     /// may miss an end, which the next renewal then finds.
-    #[doc(hidden)]
     pub fn watch<'a>(
         &'a self,
         queue: &'a QueueRef,

@@ -30,7 +30,6 @@ impl Deliveries {
 
 impl Messages {
     /// Returns how many messages were in backoff.
-    #[doc(hidden)]
     pub async fn retry_subscription(&self, queue: &Queue, id: ResourceId) -> Result<u64, RequestError> {
         let router = &*self.router;
         Box::pin(router.require_level(FeatureLevel::RELEASE_0_3, "retrying a subscription")).await?;

@@ -59,13 +59,11 @@ impl Deliveries {
 }
 
 impl Messages {
-    #[doc(hidden)]
     pub fn deliveries(&self) -> &Deliveries {
         &self.deliveries
     }
 
     /// Counts the subscriptions that this node delivers, that are not paused, and whose last attempt failed.
-    #[doc(hidden)]
     pub fn failing_subscriptions(&self) -> u64 {
         let mut assigned = self.assigned_subscriptions();
         let statuses = self.deliveries.statuses();
@@ -98,7 +96,6 @@ impl Messages {
     }
 
     /// Asks the delivering nodes. A subscription whose node cannot be asked is left out.
-    #[doc(hidden)]
     pub async fn delivery_statuses(
         &self,
         subscriptions: Vec<(&Queue, ResourceId)>,

@@ -67,7 +67,6 @@ impl AtLeader for ChangeWorkflow {
     }
 }
 
-#[doc(hidden)]
 impl Messages {
     /// Cancels every job that has not ended, and returns the workflow afterwards.
     pub fn cancel_workflow<'a>(&'a self, project: &'a str, id: WorkflowId) -> Response<'a, WorkflowStatus> {

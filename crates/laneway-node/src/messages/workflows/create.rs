@@ -91,7 +91,6 @@ impl Placed<'_> {
     }
 }
 
-#[doc(hidden)]
 impl Messages {
     /// Creates a workflow wholly or not at all. The flag tells that its key, or else the idempotency key, had
     /// one already.

@@ -44,7 +44,6 @@ impl Parked {
     }
 }
 
-#[doc(hidden)]
 impl Messages {
     /// Newest first. A page may be short or empty and still have a cursor.
     pub fn workflows<'a>(

@@ -57,7 +57,6 @@ pub(super) fn step_index(workflow: &Workflow, name: &str) -> Option<u8> {
     u8::try_from(at).ok()
 }
 
-#[doc(hidden)]
 impl Messages {
     /// Reads a workflow, once it is no longer running or the wait is over.
     pub fn workflow<'a>(

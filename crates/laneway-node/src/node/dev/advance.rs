@@ -26,7 +26,6 @@ const POLL: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Returns the new time.
-    #[doc(hidden)]
     pub fn advance<'a>(&'a self, link: &'a Link, ms: u64) -> BoxFuture<'a, Result<WallTime, RequestError>> {
         Box::pin(async move {
             let _turn = link.advancing.lock().await;

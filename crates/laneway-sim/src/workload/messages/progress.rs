@@ -18,7 +18,6 @@ const RECEIVES_MAX: usize = 16 * MESSAGES;
 const VISIBILITY_SECONDS: u32 = 1;
 
 /// Checks the rule on a new queue. Call it after the faults, because it needs every partition.
-#[doc(hidden)]
 pub async fn check_progress<B: MessageBroker>(client: &mut Client<B>) -> Result<(), String> {
     let is_fifo = client.rng.random_ratio(1, 4);
     let failing = client.rng.random_range(1..=3);

@@ -36,7 +36,6 @@ pub(super) struct List {
 impl PayloadStore {
     /// Makes the store keep index files, and opens those that still match the backlog files. Call it before
     /// [`PayloadStore::restore`].
-    #[doc(hidden)]
     pub fn keep_index_files(&self) {
         let maintenance = &mut *self.maintenance();
         let state = &mut maintenance.cold;
@@ -63,7 +62,6 @@ impl PayloadStore {
 
     /// The lanes that may lack messages after [`PayloadStore::restore`] with `cut`, or `None` if any may.
     /// Check them with [`PayloadStore::first_gap`], and then call [`PayloadStore::confirm_complete`].
-    #[doc(hidden)]
     pub fn lanes_to_check(&self, cut: &PayloadCut) -> Result<Option<BTreeSet<LaneId>>, PayloadError> {
         let segment_first = {
             let state = &self.maintenance().cold;
@@ -95,7 +93,6 @@ impl PayloadStore {
     }
 
     /// Records that no live message is missing, so that the next start need not check every lane.
-    #[doc(hidden)]
     pub fn confirm_complete(&self) {
         self.index().cold.is_complete = true;
     }

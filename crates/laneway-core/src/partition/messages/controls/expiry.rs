@@ -49,7 +49,6 @@ impl MessageTables {
     }
 
     /// Whether retention can do nothing more until a message in flight is settled or comes back.
-    #[doc(hidden)]
     pub fn is_expiry_blocked(&self, queue: QueueId, prefixes: &[ExpiredPrefix], cutoff: WallTime) -> bool {
         if self
             .queue(queue)

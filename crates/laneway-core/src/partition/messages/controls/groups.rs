@@ -18,7 +18,6 @@ pub struct GroupShare {
     pub heads: Vec<(Position, Option<Age>)>,
 }
 
-#[doc(hidden)]
 impl MessageTables {
     /// The queue's first slot with a lane, from `from` on, and the wanted groups that have messages there.
     pub fn group_shares(

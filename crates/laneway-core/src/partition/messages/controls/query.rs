@@ -8,7 +8,6 @@ use crate::messages::{MessageState, Position};
 use crate::partition::messages::{MessageCounts, MessageTables, MessageView};
 use crate::time::WallTime;
 
-#[doc(hidden)]
 impl MessageView<'_> {
     /// When it is due, if it is scheduled.
     pub fn due(&self) -> Option<WallTime> {
@@ -16,7 +15,6 @@ impl MessageView<'_> {
     }
 }
 
-#[doc(hidden)]
 impl MessageTables {
     /// An unsettled message of the queue.
     pub fn message_at(&self, queue: QueueId, position: Position) -> Option<MessageView<'_>> {

@@ -9,7 +9,6 @@ use crate::time::WallTime;
 /// Messages with a time to live that a search passes over in one lane.
 const SKIPPED_MAX: usize = 256;
 
-#[doc(hidden)]
 impl MessageTables {
     /// Whether retention deletes the queue's messages, instead of making them dead letters.
     pub fn retention_deletes(&self, queue: QueueId) -> bool {

@@ -11,7 +11,6 @@ const MESSAGES_MAX: usize = 4_096;
 
 impl MessageTables {
     /// Whether a replacement is due whose predecessor is delayed.
-    #[doc(hidden)]
     pub fn has_superseded(&self, queue: QueueId, now: WallTime) -> bool {
         let index = self.index.queues.get(&queue);
         let first = index.and_then(|index| index.controls.behind_delayed.first());

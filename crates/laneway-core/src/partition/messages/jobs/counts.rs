@@ -57,7 +57,6 @@ impl MessageTables {
 
     /// The counts of each of a project's queues, or of those with this name. An expired record counts until
     /// it is removed. The jobs in record packs are left out.
-    #[doc(hidden)]
     pub fn count_jobs(&self, project: &str, queue_name: Option<&str>) -> Vec<QueueJobCounts> {
         let mut all = Vec::new();
         for (queue, counter) in &self.index.jobs.counters.0 {

@@ -36,7 +36,6 @@ fn ascending<T: Ord>(a: impl Iterator<Item = T>, b: impl Iterator<Item = T>) -> 
 impl MessageTables {
     /// The ids of up to `limit` matching records, ascending from `from`, and the first id that was not looked
     /// at.
-    #[doc(hidden)]
     pub fn finished_records(
         &self,
         filter: &RecordFilter,

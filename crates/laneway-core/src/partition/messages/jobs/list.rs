@@ -41,14 +41,12 @@ impl JobFilter {
 impl MessageTables {
     /// Without the jobs in record packs. Only its frame can tell whether a packed job has the filter's name
     /// and tenant.
-    #[doc(hidden)]
     pub fn list_jobs(&self, filter: &JobFilter, limit: usize, now: WallTime) -> Listed<Located> {
         let states = filter.state.as_slice();
         self.list_in_states(filter, states, limit, now)
     }
 
     /// The jobs that have not ended, whatever the filter's state. It visits no finished record.
-    #[doc(hidden)]
     pub fn list_open_jobs(&self, filter: &JobFilter, limit: usize, now: WallTime) -> Listed<Located> {
         // Open jobs of all three states share their groups.
         let filter = JobFilter {

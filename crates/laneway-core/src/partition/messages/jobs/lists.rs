@@ -39,7 +39,6 @@ impl Index {
     }
 }
 
-#[doc(hidden)]
 impl MessageTables {
     pub fn job_lists(&self, id: JobId) -> Option<&JobLists> {
         self.lists.get(&id).map(|lists| &**lists)

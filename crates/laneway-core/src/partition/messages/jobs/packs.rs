@@ -29,7 +29,6 @@ impl Packed<'_> {
     }
 }
 
-#[doc(hidden)]
 impl MessageTables {
     /// The jobs of each pack that is worth making now.
     pub fn packs_due(&self, now: WallTime, policy: PackPolicy) -> impl Iterator<Item = Vec<JobKey>> {

@@ -11,7 +11,6 @@ use crate::partition::messages::MessageTables;
 use crate::partition::messages::workflows::started::Activity;
 use crate::time::{Stamps, WallTime};
 
-#[doc(hidden)]
 impl MessageTables {
     /// The job of a message in this queue. A dead letter is none.
     pub fn job_id_at(&self, queue: QueueId, position: Position) -> Option<JobId> {

@@ -13,7 +13,6 @@ use crate::partition::messages::{Engine, MessageTables};
 
 const FEW_PAGES: usize = 16;
 
-#[doc(hidden)]
 impl MessageTables {
     pub fn has_few_retries_due(&self, queue: QueueId) -> bool {
         let index = self.index.queues.get(&queue);

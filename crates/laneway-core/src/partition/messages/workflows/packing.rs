@@ -13,7 +13,6 @@ use crate::messages::workflows::{
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
 
-#[doc(hidden)]
 impl MessageTables {
     /// Whether some of its jobs are in a pack. The caller has checked that it has not expired.
     pub fn is_partly_packed(&self, id: WorkflowId, workflow: &Workflow) -> bool {

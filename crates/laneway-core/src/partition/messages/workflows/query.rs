@@ -7,7 +7,6 @@ use crate::messages::workflows::{StepCounts, Workflow, WorkflowId, WorkflowState
 use crate::partition::messages::MessageTables;
 use crate::time::WallTime;
 
-#[doc(hidden)]
 impl MessageTables {
     pub fn workflow(&self, id: WorkflowId, now: WallTime) -> Option<&Workflow> {
         let workflow = self.workflows.get(&id)?;

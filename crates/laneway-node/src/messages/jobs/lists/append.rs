@@ -41,7 +41,6 @@ pub struct NewEntries {
 
 impl Messages {
     /// Returns the results in request order. It is safe to repeat.
-    #[doc(hidden)]
     pub fn append<'a>(&'a self, queue: &'a QueueRef, items: &'a [NewEntries]) -> Response<'a, Results> {
         Box::pin(async move {
             validate::batch("receipts", items.len()).map_err(failed)?;

@@ -67,7 +67,6 @@ pub struct Follower<'a> {
 
 impl Messages {
     /// Follows a job that the caller has just read. `None` if `after` is its end.
-    #[doc(hidden)]
     pub fn follow(&self, status: JobStatus, after: EventId) -> Response<'_, Option<Follower<'_>>> {
         Box::pin(async move {
             self.require_lists().await?;

@@ -29,7 +29,6 @@ pub struct Memo {
     pub attempt: u32,
 }
 
-#[doc(hidden)]
 impl Messages {
     /// For the worker that holds the lease.
     pub fn memos_of_delivery<'a>(

@@ -26,7 +26,6 @@ fn idle_since(record: &JobRecord, now: WallTime) -> WallTime {
         .unwrap_or(record.sent)
 }
 
-#[doc(hidden)]
 impl MessageTables {
     pub fn has_packable_jobs(&self) -> bool {
         !self.index.jobs.dormant.packable.is_empty()

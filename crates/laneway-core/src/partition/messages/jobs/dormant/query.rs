@@ -11,7 +11,6 @@ use crate::partition::messages::MessageTables;
 use crate::partition::messages::jobs::tags::tag;
 use crate::time::WallTime;
 
-#[doc(hidden)]
 impl MessageTables {
     /// A job's record, also an expired one, unless it is in a pack on disk.
     pub fn stored_job(&self, id: JobId) -> Option<Cow<'_, JobRecord>> {

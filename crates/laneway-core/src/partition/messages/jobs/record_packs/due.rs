@@ -100,7 +100,6 @@ fn minus_seconds(time: WallTime, seconds: u64) -> WallTime {
 
 impl MessageTables {
     /// The packs that are worth making now, each with about its size. No two share a source.
-    #[doc(hidden)]
     pub fn record_packs_due(&self, now: WallTime, policy: PackPolicy) -> Vec<(PackPlan, u64)> {
         let mut plans = Plans::default();
         self.plan_records(now, policy, &mut plans);

@@ -5,7 +5,6 @@ use crate::messages::jobs::{JobPack, PackId, PackKey, PackQuery, PackScan, PackV
 use crate::partition::messages::MessageTables;
 use crate::time::WallTime;
 
-#[doc(hidden)]
 impl MessageTables {
     pub fn record_pack(&self, id: PackId) -> Option<&RecordPack> {
         self.record_packs.get(&id).map(|pack| &**pack)

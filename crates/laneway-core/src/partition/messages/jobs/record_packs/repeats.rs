@@ -11,7 +11,6 @@ use crate::partition::messages::MessageTables;
 use crate::state::MessagePart;
 use crate::time::WallTime;
 
-#[doc(hidden)]
 impl MessageTables {
     /// Marks the sends of chosen ids that a finished job has, and drops the records that would be restored
     /// under such an id. Needs feature level 9.
