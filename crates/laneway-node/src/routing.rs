@@ -102,7 +102,7 @@ pub(crate) trait Verb {
     /// The first byte of the call.
     const NUMBER: u8;
     /// The level that the cluster must have before a node makes the call.
-    const LEVEL: FeatureLevel;
+    const LEVEL: FeatureLevel = FeatureLevel::FLOOR;
 }
 
 /// A request that stays correct whichever slots its partition has, so it may be sent without a [`Route`].

@@ -3,7 +3,6 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{Confirms, Extras, JobContext, name_in};
 use laneway_node::internal::{Delivered, Flag, ReceiveMode};
@@ -123,10 +122,7 @@ async fn release(call: &Call, queue: &QueueRef, surplus: Vec<Delivered>) {
 }
 
 fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHints {
-    let (level, confirms) = (
-        call.gateway.node.feature_level(),
-        &call.gateway.receive_context().confirms,
-    );
+    let confirms = &call.gateway.receive_context().confirms;
     let mut hints = wire::WorkerHints::default();
     hints.unordered_groups = !queue.is_fifo();
     let has_controls = queue.has(Flag::FairGroups) || queue.needs_grants() || queue.limits_groups();
@@ -135,17 +131,16 @@ fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHint
     hints.may_prefetch = !has_controls
         && queue.settings.dead_letter_policy().is_none()
         && jobs.all(|job| job.retry.attempts_max.is_none());
-    hints.one_per_group = queue.is_fifo() && level >= FeatureLevel::RELEASE_0_5;
+    hints.may_prefetch_jobs =
+        !has_controls && !queue.is_fifo() && received.iter().all(|it| may_wait(it, queue, confirms));
+    hints.one_per_group = queue.is_fifo();
     hints.needs_backoff = queue.settings.retry.is_none();
-    if level >= FeatureLevel::RELEASE_0_8 {
-        hints.acks_take_results = true;
-        hints.keeps_logs = true;
-        hints.may_prefetch_jobs =
-            !has_controls && !queue.is_fifo() && received.iter().all(|it| may_wait(it, queue, confirms));
-    }
-    hints.takes_reasons = level >= FeatureLevel::RELEASE_0_9;
-    hints.can_watch = level >= FeatureLevel::RELEASE_0_9;
-    hints.keeps_output = level >= FeatureLevel::RELEASE_0_9;
+    // The previous release's libraries use these features only when they are told to.
+    hints.acks_take_results = true;
+    hints.keeps_logs = true;
+    hints.takes_reasons = true;
+    hints.can_watch = true;
+    hints.keeps_output = true;
     hints
 }
 

@@ -17,7 +17,6 @@ use super::payloads::Stored;
 use super::{Error, ReceivedMessage, SettleAction};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
-use crate::routing::features::known_level;
 
 /// Leases messages in one partition and reads them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -105,8 +104,6 @@ impl Lease {
         if leader.is_new(self.queue) {
             return Ok((0, Ok(None)));
         }
-        // The level decides what a delivery says about its job.
-        known_level(replicas)?;
         if let Some(key) = self.replay_key.filter(|_| self.renews)
             && !Box::pin(self.renew(&leader, key)).await?
         {

@@ -2,7 +2,7 @@
 //!
 //! Inside [`batched`], reads that start together share an *envelope*. Only the transport is shared: each read
 //! is still routed, fenced, watched and retried by itself. A read that gets no response in the envelope,
-//! because it is slow or large, is sent again alone. Needs feature level 6.
+//! because it is slow or large, is sent again alone.
 //!
 //! An envelope and its response are lists of `length u32 LE ‖ message`. An empty message is no response.
 
@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use laneway_raft::{FeatureLevel, PeerCallError, Peers};
+use laneway_raft::{PeerCallError, Peers};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -27,8 +27,6 @@ use super::{AtLeader, Route, RouteError, Router};
 
 /// The first byte of an envelope.
 pub(crate) const VERB: u8 = 92;
-
-pub(crate) const LEVEL: FeatureLevel = FeatureLevel::RELEASE_0_6;
 
 const READS_MAX: usize = 512;
 
@@ -82,15 +80,15 @@ impl Router {
         };
         routes.into_iter().map(read).collect()
     }
-
-    /// The outbox for a read of the current task, unless the read must go alone.
-    pub(super) fn outbox_for(&self, request: &[Bytes]) -> Option<Outbox> {
-        let outbox = OUTBOX.try_with(Outbox::clone).ok()?;
-        (length(request) <= REQUEST_BYTES_MAX && self.feature_level() >= LEVEL).then_some(outbox)
-    }
 }
 
 impl Outbox {
+    /// The outbox for a read of the current task, unless the read must go alone.
+    pub(super) fn for_read(request: &[Bytes]) -> Option<Self> {
+        let outbox = OUTBOX.try_with(Self::clone).ok()?;
+        (length(request) <= REQUEST_BYTES_MAX).then_some(outbox)
+    }
+
     /// Like [`Peers::call`], for a read.
     pub(super) async fn call(
         self,

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::call::{Call, TypedCall};
+use super::fanout::Outbox;
 use super::retry::should_give_up;
 use super::{AtLeader, GroupVerb, Route, RouteError, Router, Target, wire};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -412,7 +413,7 @@ impl Router {
         let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
         let request = call.encode(target.partition(), target.version());
         let outbox = if is_repeatable {
-            self.outbox_for(&request)
+            Outbox::for_read(&request)
         } else {
             None
         };

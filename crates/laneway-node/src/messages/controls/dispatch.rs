@@ -22,7 +22,6 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::{FencingToken, Grant};
 use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::Rejection;
-use laneway_raft::FeatureLevel;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
@@ -217,17 +216,9 @@ impl Messages {
         }
     }
 
-    /// Whether the catalog records the queue's shares.
-    fn has_shares(&self, queue: &Queue) -> bool {
-        queue.limit().is_set() && self.router.feature_level() >= FeatureLevel::RELEASE_0_4
-    }
-
     /// The partition whose leader dispatches a limited queue: the first from its home on that is up.
     fn dispatching_partition(&self, queue: &Queue, table: &RouteTable) -> PartitionId {
         let home = table.owner(queue.home_slot());
-        if !self.has_shares(queue) {
-            return home;
-        }
         let mut in_turn = (home.0..table.count()).chain(0..home.0).map(PartitionId);
         in_turn
             .find(|id| self.router.why_unavailable(*id).is_none())
@@ -239,17 +230,14 @@ impl Messages {
     }
 
     fn is_current(&self, ledger: &Ledger, queue: &Queue, table: &RouteTable) -> bool {
-        (ledger.version, ledger.partitions(), ledger.has_shares)
-            == (queue.version, table.routes().len(), self.has_shares(queue))
+        (ledger.version, ledger.partitions()) == (queue.version, table.routes().len())
             && ledger.superseded_by.is_none()
     }
 
     fn new_ledger(&self, old: Option<&Ledger>, queue: &Queue, table: &RouteTable) -> Ledger {
         let last = old.map_or(0, |old| old.superseded_by.unwrap_or(old.token.epoch));
         let epoch = self.now().0.max(last + 1);
-        let mut ledger = Ledger::new(queue.version, queue.limit(), epoch, table.ids());
-        ledger.has_shares = self.has_shares(queue);
-        ledger
+        Ledger::new(queue.version, queue.limit(), epoch, table.ids())
     }
 
     async fn dispatch_here(

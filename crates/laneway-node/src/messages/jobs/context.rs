@@ -7,7 +7,6 @@ use laneway_core::ids::QueueId;
 use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry};
 use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::messages::Received;
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -17,7 +16,6 @@ use crate::messages::header::HEADER_NAME;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::Stored;
 use crate::messages::{Attribute, ReceivedMessage};
-use crate::routing::features::feature_level;
 
 /// A received message, with its job if it is one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -181,7 +179,6 @@ impl Leader<'_> {
             stored[at] = None;
         }
         let jobs = self.with_values(jobs, u64::MAX, false).await?;
-        let level = feature_level(self.replicas);
         let contexts = indexes.into_iter().zip(jobs).map(
             |(
                 (at, lengths),
@@ -192,10 +189,7 @@ impl Leader<'_> {
                     ..
                 },
             )| {
-                let timeline = |needed| match &job.record.details {
-                    Some(details) if level >= needed => &details.attempts[..],
-                    _ => &[],
-                };
+                let timeline = job.record.details.as_ref().map_or(&[][..], |it| &it.attempts);
                 let receives = received.messages[at].receive_count;
                 let context = JobContext {
                     id: job.id,
@@ -203,8 +197,8 @@ impl Leader<'_> {
                     chosen_id: job.record.spec().and_then(|spec| spec.chosen_id),
                     retry: job.record.retry(),
                     confirm_start: false,
-                    unstarted: count_unstarted(timeline(FeatureLevel::RELEASE_0_7), receives),
-                    expiries: count_expiries(timeline(FeatureLevel::RELEASE_0_8)),
+                    unstarted: count_unstarted(timeline, receives),
+                    expiries: count_expiries(timeline),
                     is_unique: false,
                     lengths,
                     sleeps: job.record.sleep_state().sleeps,

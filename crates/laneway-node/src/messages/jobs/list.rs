@@ -1,10 +1,9 @@
-//! Listing jobs across all partitions, newest first. Needs feature level 5.
+//! Listing jobs across all partitions, newest first.
 
 use std::cmp::Reverse;
 
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::jobs::{JobFilter, JobId, JobKey, Listed, Located, PackQuery};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -29,9 +28,6 @@ impl Messages {
         Box::pin(async move {
             let cursor: Option<String> = validate::page(page).map_err(failed)?;
             resume(&mut filter, cursor.as_deref())?;
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_5, "listing jobs")
-                .await?;
             let limit = page.limit as usize;
             let grant = budget::reserve_exactly(LISTED_JOB_BYTES * u64::from(page.limit)).await?;
             let (jobs, end) = merge(self.router.ask_all(ListJobs(filter, limit)).await?, limit);
@@ -86,9 +82,7 @@ impl Messages {
                 only_open,
             };
             Box::pin(self.router.ask_all(request)).await
-        } else if let Some(group) = group
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
-        {
+        } else if let Some(group) = group {
             let request = ListTenantJobs {
                 list,
                 group,

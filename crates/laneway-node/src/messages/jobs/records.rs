@@ -36,8 +36,7 @@ const ATTEMPT_BYTES: usize = 256;
 /// A value may be packed or replaced between finding and reading it.
 const READS_MAX: usize = 3;
 
-/// A result with a larger frame takes a second read, so that other reads reserve little. No result is this
-/// large below feature level 7.
+/// A result with a larger frame takes a second read, so that other reads reserve little.
 const SMALL_FRAME_BYTES_MAX: u32 = 80 << 10;
 
 /// Room for one job with any result.
@@ -87,8 +86,7 @@ impl JobStatus {
     }
 }
 
-/// A [`JobStatus`] with the fields that its own encoding leaves out. Packs store it, and peers exchange it
-/// from feature level 5.
+/// A [`JobStatus`] with the fields that its own encoding leaves out. Packs store it, and peers exchange it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FullJob(JobStatus, Option<Box<JobDetails>>, Option<JobWait>, Option<Bytes>);
 
@@ -342,9 +340,9 @@ impl Messages {
                 if has_large_result(&status.job) {
                     drop(grant);
                     grant = budget::reserve_exactly(LARGE_RECORD_BYTES).await?;
-                    let read = ReadLargeJob(ReadJob(project.to_owned(), id));
-                    let found = Box::pin(self.router.at_slot(id.slot(), read)).await?;
-                    status = found.ok_or_else(job_not_found)?.into();
+                    status = Box::pin(self.find_job(project, id, true))
+                        .await?
+                        .ok_or_else(job_not_found)?;
                     self.open_values(&mut status)?;
                 }
                 let has_ended = status.job.record.end.is_some();
@@ -382,18 +380,27 @@ impl Messages {
         .await
     }
 
-    pub(crate) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
-        self.require_records().await?;
+    /// The job with its values as they are stored.
+    pub(super) async fn find_job(
+        &self,
+        project: &str,
+        id: JobId,
+        with_large_result: bool,
+    ) -> Result<Option<JobStatus>, RequestError> {
         let read = ReadJob(project.to_owned(), id);
-        let found = if self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
-            self.router
-                .at_slot(id.slot(), ReadFullJob(read))
-                .await?
-                .map(Into::into)
+        let found = if with_large_result {
+            self.router.at_slot(id.slot(), ReadLargeJob(read)).await?
         } else {
-            self.router.at_slot(id.slot(), read).await?
+            self.router.at_slot(id.slot(), ReadFullJob(read)).await?
         };
-        let mut status = found.ok_or_else(job_not_found)?;
+        Ok(found.map(Into::into))
+    }
+
+    pub(crate) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {
+        let mut status = self
+            .find_job(project, id, false)
+            .await?
+            .ok_or_else(job_not_found)?;
         self.open_values(&mut status)?;
         Ok(status)
     }

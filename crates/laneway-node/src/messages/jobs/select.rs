@@ -5,7 +5,6 @@ pub(crate) mod bodies;
 
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::jobs::{JobFilter, JobKey, JobState, JobView, Listed};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -36,9 +35,7 @@ const VALUE_BYTES: u64 = (ARGUMENT_BYTES_MAX + LOG_BYTES_MAX + PROGRESS_BYTES_MA
 /// What a scan asks of the partitions.
 #[derive(Clone, Copy)]
 pub(super) struct Scan {
-    /// Needs feature level 8.
     pub(super) only_open: bool,
-    /// Needs feature level 9.
     pub(super) with_arguments: bool,
 }
 
@@ -48,7 +45,7 @@ pub struct JobSelection {
     /// Part of the job's error, in lower case.
     pub error: Option<String>,
     pub group: Option<String>,
-    /// Needs feature level 9, like the following field. The caller must be allowed to peek.
+    /// The caller must be allowed to peek.
     pub arguments: Option<ArgumentsPart>,
     /// The jobs come with their arguments, and the open ones with their progress.
     pub with_arguments: bool,
@@ -131,9 +128,6 @@ impl Messages {
             }
             let cursor: Option<String> = validate::page(page).map_err(failed)?;
             resume(&mut selection.filter, cursor.as_deref())?;
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_5, "listing jobs")
-                .await?;
             let (limit, mut found) = (page.limit as usize, Vec::new());
             let jobs_max = if selection.is_search() {
                 SCAN_JOBS_MAX
@@ -183,17 +177,12 @@ impl Messages {
             .await
     }
 
-    /// Checks the feature level that the arguments need, and reserves the memory for
-    /// [`Self::match_batch`].
+    /// Reserves the memory for [`Self::match_batch`].
     pub(super) async fn reserve_scan(&self, selection: &JobSelection) -> Result<Grant, RequestError> {
         self.reserve_jobs(selection, SCAN_JOBS_MAX).await
     }
 
     async fn reserve_jobs(&self, selection: &JobSelection, jobs_max: u64) -> Result<Grant, RequestError> {
-        if selection.reads_arguments() {
-            let what = "finding or listing jobs with their arguments";
-            self.router.require_level(FeatureLevel::RELEASE_0_9, what).await?;
-        }
         let (bytes, jobs_max) = (
             selection.job_bytes(),
             jobs_max.clamp(SCAN_JOBS_MIN, SCAN_JOBS_MAX),

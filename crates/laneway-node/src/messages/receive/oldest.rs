@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -157,9 +156,8 @@ impl Receiver<'_> {
         let wanted = self.lease.receive.messages_max as usize;
         let ready = self.ready_partitions();
         let total: usize = ready.iter().map(|(_, count)| count).sum();
-        let is_large = ready.len() > 1
-            && total * PARTITIONS_MAX / ready.len().max(PARTITIONS_MAX) > wanted + SLACK
-            && router.feature_level() >= FeatureLevel::RELEASE_0_6;
+        let is_large =
+            ready.len() > 1 && total * PARTITIONS_MAX / ready.len().max(PARTITIONS_MAX) > wanted + SLACK;
         let Some(shared) = self.owner.backlogs.get(queue, is_large) else {
             return Ok(());
         };
@@ -232,7 +230,7 @@ pub(super) fn merge_lanes(messages: &mut Vec<Delivered>) {
     messages.extend(keyed.into_iter().map(|(_, message)| message));
 }
 
-/// Asks when a partition's next `count` messages were stored. Needs feature level 6.
+/// Asks when a partition's next `count` messages were stored.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadAges {
     queue: QueueId,

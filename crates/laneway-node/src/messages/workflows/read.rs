@@ -6,7 +6,6 @@ use laneway_core::internal::jobs::{JobState, JobView, PackKey, PackView};
 use laneway_core::internal::workflows::{PackedWorkflow, StepCounts, Workflow, WorkflowId, WorkflowState};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -89,7 +88,6 @@ impl Messages {
     ) -> Response<'a, (Workflow, Page<JobStatus>)> {
         Box::pin(async move {
             let from = validate::page(page).map_err(failed)?.unwrap_or(0);
-            self.require_records().await?;
             let grant = budget::reserve(LARGE_RECORD_BYTES..=PAGE_BYTES_MAX).await?;
             let read = ReadStep {
                 project: project.to_owned(),
@@ -100,15 +98,9 @@ impl Messages {
                 limit: page.limit,
                 bytes_max: grant.bytes(),
             };
-            let found = if self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
-                self.router
-                    .at_slot(id.slot(), ReadFullStep(read))
-                    .await?
-                    .map(convert)
-            } else {
-                self.router.at_slot(id.slot(), read).await?
-            };
-            let (workflow, mut items, next) = found.ok_or_else(workflow_not_found)?;
+            let found = self.router.at_slot(id.slot(), read).await?;
+            let (workflow, jobs, next) = found.ok_or_else(workflow_not_found)?;
+            let mut items: Vec<JobStatus> = jobs.into_iter().map(Into::into).collect();
             step_index(&workflow, step).ok_or_else(step_not_found)?;
             items.iter_mut().try_for_each(|job| self.open_values(job))?;
             grant.keep(items.iter().map(JobStatus::bytes).sum());
@@ -116,15 +108,12 @@ impl Messages {
             Ok((workflow, Page { items, next_cursor }))
         })
     }
-}
 
-impl Messages {
     pub(super) async fn read_workflow(
         &self,
         project: &str,
         id: WorkflowId,
     ) -> Result<WorkflowStatus, RequestError> {
-        self.require_records().await?;
         let found = self
             .router
             .at_slot(id.slot(), ReadWorkflow(project.to_owned(), id))
@@ -183,7 +172,8 @@ pub(crate) struct ReadStep {
 
 impl AtLeader for ReadStep {
     const WRITES: bool = false;
-    type Answer = Option<StepPage<JobStatus>>;
+    /// With the `from` of the next page. An unknown step has no jobs.
+    type Answer = Option<(Workflow, Vec<FullJob>, Option<u32>)>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
@@ -200,6 +190,7 @@ impl AtLeader for ReadStep {
         let next = numbers.get(jobs.len()).copied().or(next);
         let packed = match workflow {
             Ok(workflow) => {
+                let jobs = jobs.into_iter().map(Into::into).collect();
                 return Ok((workflow.plan.project == self.project).then_some((workflow, jobs, next)));
             }
             Err(views) => leader.packed_workflow(views, &self.project, self.id).await?,
@@ -223,7 +214,8 @@ impl AtLeader for ReadStep {
             next,
         };
         let page = leader.add_packed_jobs(page, blocks).await?;
-        Ok(Some((workflow, page.jobs.into_values().collect(), page.next)))
+        let jobs = page.jobs.into_values().map(Into::into).collect();
+        Ok(Some((workflow, jobs, page.next)))
     }
 }
 
@@ -252,24 +244,4 @@ impl ReadStep {
 
 fn number(job: &JobView) -> Option<u32> {
     job.record.member.map(|member| member.number)
-}
-
-/// With the `from` of the next page. An unknown step has no jobs.
-type StepPage<T> = (Workflow, Vec<T>, Option<u32>);
-
-fn convert<A, B: From<A>>((workflow, jobs, next): StepPage<A>) -> StepPage<B> {
-    (workflow, jobs.into_iter().map(B::from).collect(), next)
-}
-
-/// Needs feature level 5.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadFullStep(ReadStep);
-
-impl AtLeader for ReadFullStep {
-    const WRITES: bool = false;
-    type Answer = Option<StepPage<FullJob>>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(self.0.run(replicas, group).await?.map(convert))
-    }
 }

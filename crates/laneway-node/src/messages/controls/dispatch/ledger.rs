@@ -139,9 +139,8 @@ pub(super) struct Ledger {
     pub(super) surveyed: Option<Instant>,
     /// The epoch of a later dispatcher that a partition has reported.
     pub(super) superseded_by: Option<u64>,
-    /// The catalog records its shares, so it need not fence every partition.
-    pub(super) has_shares: bool,
-    /// The catalog has named it as the queue's dispatcher.
+    /// The catalog has named it as the queue's dispatcher and records its shares, so it need not fence every
+    /// partition.
     pub(super) is_claimed: bool,
     has_predecessor: bool,
     /// When the bucket is full again if the predecessor emptied it. It counts while a partition's debt is
@@ -172,7 +171,6 @@ impl Ledger {
             busy_until: Instant::now(),
             surveyed: None,
             superseded_by: None,
-            has_shares: false,
             is_claimed: false,
             has_predecessor: false,
             assumed_busy_until: None,
@@ -321,7 +319,7 @@ impl Ledger {
 
     /// The share that a partition has without borrowing. `None` if no shares are recorded.
     fn even_share(&self) -> Option<u64> {
-        let limit = self.limit.in_flight_max.filter(|_| self.has_shares)?;
+        let limit = self.limit.in_flight_max.filter(|_| self.is_claimed)?;
         Some(u64::from(limit).div_ceil(self.shares.len() as u64))
     }
 

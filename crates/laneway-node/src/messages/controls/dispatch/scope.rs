@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_core::internal::controls::Flag;
-use laneway_raft::FeatureLevel;
 use laneway_replica::ready::{Consumer, ReadyKey};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -54,9 +53,7 @@ impl Scope {
 impl Messages {
     /// The scope for a receive that expects messages in `hint`. `None` stands for all partitions.
     pub(super) fn scope(&self, queue: &Queue, hint: PartitionId) -> Option<Scope> {
-        if self.router.peers.is_none() || self.router.feature_level() < FeatureLevel::RELEASE_0_9 {
-            return None;
-        }
+        self.router.peers.as_ref()?;
         let key = ReadyKey {
             consumer: Consumer::Messages,
             queue: queue.queue_id(),

@@ -3,7 +3,7 @@
 //!
 //! **Invariant.** No grant takes a partition above its recorded share, and a share is lowered only once its
 //! partition is fenced. So a dispatcher that cannot reach a partition counts its share as used, and grants
-//! the rest. Needs feature level 4.
+//! the rest.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

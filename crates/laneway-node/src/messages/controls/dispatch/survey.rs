@@ -12,7 +12,6 @@ use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, FencingToken};
 use laneway_core::messages::Operation;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;
 use serde::{Deserialize, Serialize};
@@ -45,7 +44,6 @@ pub(crate) struct Report {
 }
 
 /// Surveys partitions that one node leads. The response has an `Option<Report>` for each.
-/// Needs feature level 6.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SurveyNode {
     queue: QueueId,
@@ -107,9 +105,7 @@ impl Messages {
         queue: &Queue,
         table: &RouteTable,
     ) -> Result<usize, Error> {
-        let (has_shares, is_claimed) =
-            dispatcher.with_ledger(|ledger| (ledger.has_shares, ledger.is_claimed));
-        if has_shares && !is_claimed {
+        if queue.limit().is_set() && !dispatcher.with_ledger(|ledger| ledger.is_claimed) {
             Box::pin(self.claim_shares(dispatcher, queue.queue_id(), table)).await?;
         }
         // The messages of the last survey's top priority may be gone, so any priority can be news.
@@ -121,7 +117,7 @@ impl Messages {
             .ask_partitions(dispatcher, queue, table, questions, notify_above)
             .await;
         // Shares bound what two dispatchers put in flight, but each would spend the whole rate.
-        if has_shares && queue.limit().rate.is_some() && responses < table.routes().len() {
+        if queue.limit().rate.is_some() && responses < table.routes().len() {
             let surveyed = dispatcher.with_ledger(|ledger| ledger.surveyed.take());
             Box::pin(self.confirm_claim(dispatcher, queue.queue_id())).await?;
             dispatcher.with_ledger(|ledger| ledger.surveyed = surveyed);
@@ -215,7 +211,7 @@ impl Messages {
 
     async fn ask_node(&self, node: u16, request: &SurveyNode) -> Option<Vec<Option<Report>>> {
         let router = &self.router;
-        if router.feature_level() < FeatureLevel::RELEASE_0_6 || router.outsider_refusal().is_some() {
+        if router.outsider_refusal().is_some() {
             return None;
         }
         if node == router.local.identity().node {

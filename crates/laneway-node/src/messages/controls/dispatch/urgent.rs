@@ -37,7 +37,7 @@ impl Listeners {
     }
 }
 
-/// A message of this priority was stored. Only a survey at feature level 6 asks for this.
+/// A message of this priority was stored. A survey asks for this notice.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct UrgentSent(QueueId, u8);
 

@@ -138,7 +138,7 @@ fn oldest_message_goes_first_unless_its_partition_is_deferred() {
 /// A ledger that follows one which recorded these shares.
 fn successor(limit: Limit, shares: [u64; 2]) -> Ledger {
     let mut ledger = ledger(limit);
-    (ledger.has_shares, ledger.is_claimed) = (true, true);
+    ledger.is_claimed = true;
     ledger.inherit(Some(9), |id| Some(shares[usize::from(id.0)]));
     ledger
 }
