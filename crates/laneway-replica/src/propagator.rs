@@ -19,7 +19,7 @@ use laneway_core::internal::LaneOffsets;
 use laneway_core::messages::MessageCommand;
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
-use laneway_raft::{FeatureLevel, read_blocking};
+use laneway_raft::read_blocking;
 
 pub use self::starts::starts_at;
 use crate::catalog::CatalogHandle;
@@ -103,7 +103,7 @@ async fn propagate_batch(
                 }
                 let register = register(partition, queue, group).await?;
                 starts += register.starts.count();
-                if register.starts.count() > 0 && catalog.level.allows(FeatureLevel::RELEASE_0_7) {
+                if register.starts.count() > 0 {
                     Command::RegisterGroupV2(register)
                 } else {
                     Command::RegisterGroup(register.unpacked())

@@ -13,7 +13,6 @@ use laneway_core::ids::{LaneId, QueueId};
 use laneway_core::internal::Owner;
 use laneway_core::internal::controls::{LaneChoice, ReceivePlan};
 use laneway_core::partition::PartitionMachine;
-use laneway_raft::FeatureLevel;
 use tokio::time::Instant;
 
 use super::probes::{Probes, acked_queues};
@@ -187,8 +186,7 @@ impl Running {
 
     fn has_retry_due(&self, queue: QueueId, lane: LaneId, group: Option<&str>) -> bool {
         self.machine.has_retry_due(queue, lane, group)
-            || self.context.level.allows(FeatureLevel::RELEASE_0_8)
-                && self.machine.messages().has_any_retry_due(queue, lane)
+            || self.machine.messages().has_any_retry_due(queue, lane)
     }
 
     /// The lanes of a retry-only queue that can deliver now.
@@ -237,14 +235,7 @@ impl Running {
         }
         let lanes: Vec<_> = self.retry_lanes(queue, None).collect();
         let count = lanes.len();
-        if self.context.level.allows(FeatureLevel::RELEASE_0_8) {
-            plan.lanes = LaneChoice::AllRetries(lanes);
-        } else if self.context.level.allows(FeatureLevel::RELEASE_0_6) {
-            plan.lanes = LaneChoice::Retries(lanes);
-        } else {
-            // Below feature level 6 the lanes take turns, so new messages pass until a retry has its turn.
-            receive.messages_max = receive.messages_max.min(u32::try_from(count).unwrap_or(u32::MAX));
-        }
+        plan.lanes = LaneChoice::AllRetries(lanes);
         count
     }
 }

@@ -15,7 +15,6 @@ use laneway_core::messages::{
 };
 use laneway_core::reply::Reply;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use laneway_storage::dedup::DedupKey;
 
@@ -111,7 +110,7 @@ impl Running {
             self.choose_oldest(queue, &mut plan)
         };
         draft.bytes += ITEM_BYTES * lanes;
-        plan.is_fair = self.context.level.allows(FeatureLevel::RELEASE_0_7);
+        plan.is_fair = true;
         plan
     }
 

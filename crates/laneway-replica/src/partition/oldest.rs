@@ -9,7 +9,6 @@ use std::collections::BinaryHeap;
 use laneway_core::ids::{LaneId, Offset, QueueId};
 use laneway_core::internal::controls::{LaneChoice, ReceivePlan};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 
 use super::Running;
 
@@ -17,7 +16,7 @@ use super::Running;
 const DEPTH_MAX: usize = 2_048;
 
 /// A message that keeps failing stays the oldest. After this many receives the lanes take turns again, so
-/// that it cannot hold up the others. From feature level 7 the machine also counts releases.
+/// that it cannot hold up the others. The machine also counts releases.
 const RECEIVES_MAX: u32 = 2;
 
 impl Running {
@@ -72,7 +71,7 @@ impl Running {
     fn lanes_for(&mut self, queue: QueueId, wanted: usize) -> Option<Vec<(LaneId, u32)>> {
         let lanes = self.machine.messages().interchangeable_lanes(queue)?;
         let ahead = self.overlay.add_receive(queue, wanted);
-        if lanes.len() < 2 || ahead >= DEPTH_MAX || !self.context.level.allows(FeatureLevel::RELEASE_0_6) {
+        if lanes.len() < 2 || ahead >= DEPTH_MAX {
             return None;
         }
         let mut counts: Vec<(LaneId, u32)> = Vec::new();

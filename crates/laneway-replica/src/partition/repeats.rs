@@ -7,7 +7,6 @@ use laneway_core::internal::jobs::{PackFrame, PackId};
 use laneway_core::internal::state::{MessagePart, value_lane};
 use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_storage::payload::PayloadStore;
 
 use super::running::Running;
@@ -38,9 +37,6 @@ impl Running {
         command: &mut MessageCommand,
         now: WallTime,
     ) -> Result<(), RequestError> {
-        if !self.may_have_record_packs() {
-            return Ok(());
-        }
         let read = &mut |id| read_pack(self.payloads(), id);
         self.machine.messages().mark_repeats(command, now, read)
     }
@@ -51,7 +47,7 @@ impl Running {
         command: &MessageCommand,
         now: WallTime,
     ) -> Result<Option<MessageReply>, RequestError> {
-        let (MessageCommand::Workflow(command), true) = (command, self.may_have_record_packs()) else {
+        let MessageCommand::Workflow(command) = command else {
             return Ok(None);
         };
         let read = &mut |id| read_pack(self.payloads(), id);
@@ -65,15 +61,9 @@ impl Running {
         now: WallTime,
     ) -> Result<(), RequestError> {
         let (tables, read) = (self.machine.messages(), &mut |id| read_pack(self.payloads(), id));
-        for part in parts.iter_mut().filter(|_| self.may_have_record_packs()) {
+        for part in parts {
             tables.mark_repeated_sends(part.queue, &part.send, &mut part.keeps, now, read)?;
         }
         Ok(())
-    }
-
-    /// A pack proves the level, also to a node that has yet to learn it.
-    fn may_have_record_packs(&self) -> bool {
-        self.machine.messages().record_packs().len() > 0
-            || self.context.level.allows(FeatureLevel::RELEASE_0_9)
     }
 }

@@ -16,7 +16,7 @@ use laneway_core::messages::MessageCommand;
 use laneway_core::partition::{LaneSizes, PartitionMachine};
 use laneway_core::reply::Reply;
 use laneway_core::time::Stamps;
-use laneway_raft::{CommittedEntry, FeatureLevel, offload};
+use laneway_raft::{CommittedEntry, offload};
 use laneway_storage::codec;
 use laneway_storage::payload::PayloadStore;
 use tokio::sync::oneshot;
@@ -235,13 +235,13 @@ impl Running {
         draft
     }
 
-    /// Whether the command leases messages while failure histories are allowed but not yet switched on.
+    /// Whether the command leases messages while failure histories are not yet switched on.
     fn is_first_delivery(&self, command: &Command) -> bool {
         let leases = match command {
             Command::Messages(MessageCommand::Queue { operation, .. }) => operation.is_receive(),
             other => matches!(other, Command::Claim(_)),
         };
-        leases && !self.machine.keeps_histories() && self.context.level.allows(FeatureLevel::RELEASE_0_4)
+        leases && !self.machine.keeps_histories()
     }
 
     fn add_to_draft(

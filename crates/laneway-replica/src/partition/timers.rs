@@ -8,7 +8,6 @@ use std::time::Duration;
 use laneway_core::command::{Command, Sweep};
 use laneway_core::internal::state;
 use laneway_core::time::LeaseTime;
-use laneway_raft::FeatureLevel;
 use ractor::MessagingErr;
 use ractor::concurrency::JoinHandle;
 
@@ -19,9 +18,6 @@ use crate::driver::Msg;
 
 /// The longest time without an entry while a lease-time deadline is pending. It keeps followers' skew fresh.
 const TICK_US_MAX: u64 = 4_000_000;
-
-/// The same below feature level 6. An older follower's skew can expire between two ticks.
-const OLD_TICK_US_MAX: u64 = 500_000;
 
 /// A timer that is this late is armed again.
 const OVERDUE_US: u64 = 500_000;
@@ -119,10 +115,7 @@ impl Running {
                 .clock
                 .monotonic_us()
                 .saturating_sub(self.timers.last_entry);
-            let peers = self.context.peers.as_ref();
-            let is_upgraded = peers.is_none_or(|peers| peers.requires_level(FeatureLevel::RELEASE_0_6));
-            let interval = if is_upgraded { TICK_US_MAX } else { OLD_TICK_US_MAX };
-            interval.saturating_sub(since)
+            TICK_US_MAX.saturating_sub(since)
         });
         let expiry = first_deadline(state::Clock::Wall)
             .map(|at| at.saturating_add(EXPIRY_DELAY_US).saturating_sub(now.wall.0));

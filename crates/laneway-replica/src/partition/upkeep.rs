@@ -8,7 +8,6 @@ use std::time::Duration;
 use laneway_core::command::{Command, ReclaimLanes};
 use laneway_core::partition::{LaneScan, Visit};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 
 use super::{PartitionMsg, Running};
 use crate::driver::Msg;
@@ -106,14 +105,13 @@ impl Running {
     fn propose_for_idle(&mut self, scan: &mut LaneScan) {
         let (machine, now) = (&self.machine, self.now().wall);
         let (idle_seconds, empty_seconds) = (self.idle_seconds(), self.empty_seconds());
-        let may_pack = self.context.level.allows(FeatureLevel::RELEASE_0_6);
         let (mut idle, mut empty) = (Vec::new(), Vec::new());
         scan.step(machine, STEP_BUDGET, |lane, view| {
             let is_older = |seconds| seconds == 0 || view.newest.plus_seconds(seconds) <= now;
             let is_worth_it = || self.packs_eagerly() || machine.is_worth_packing(view.queue, lane.slot());
             if view.head == view.tail && is_older(empty_seconds) && machine.is_reclaimable(lane) {
                 empty.push(lane);
-            } else if may_pack && is_older(idle_seconds) && is_worth_it() && machine.can_pack(lane) {
+            } else if is_older(idle_seconds) && is_worth_it() && machine.can_pack(lane) {
                 idle.push(lane);
             }
             Visit::Next
