@@ -157,9 +157,6 @@ class Simulation:
     def cut_off(self):
         self.cut_until = self.down_until = self.disturbed_until = self.loop.now + OUTAGE
 
-    def restore_older(self):
-        self.broker.is_older = True
-
     def low_disk(self):
         self.broker.has_low_disk = True
         self.low_until = self.loop.now + 60
@@ -184,6 +181,8 @@ class Simulation:
             raise refusal(429 if method == "GET" else fault)
         if not is_open():
             raise refusal(503)
+        if path == "/health":
+            return '{"featureLevel": 9}'
         response = await self.broker.respond(path, body, headers, is_open)
         await asyncio.sleep(2.5 if fault == "late" else self.random.uniform(0.001, 0.005))
         if fault == "lost" or self.loop.now > deadline or process.ended.is_set():

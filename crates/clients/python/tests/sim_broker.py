@@ -91,10 +91,6 @@ def may_prefetch(record):
     return is_free and record.attempts == 1 and limit(record) >= 5
 
 
-def fields(body):
-    return {name for each in body.get("receipts", []) if isinstance(each, dict) for name in each}
-
-
 def refusal(status):
     return _errors.of_response(status, {"error": {"code": CODES[status]}})
 
@@ -103,7 +99,7 @@ class Broker:
     def __init__(self, records, clock, on_end):
         self.records, self.clock, self.on_end = records, clock, on_end
         self.deliveries, self.has_low_disk = [], False
-        self.is_older, self.verbs = False, []
+        self.verbs = []
         for number, record in enumerate(records):
             record.id = number
 
@@ -130,10 +126,6 @@ class Broker:
         queue, _, verb = path.removeprefix("/v1/queues/").partition("/")
         self.expire()
         self.verbs.append(verb)
-        if self.is_older and body.keys() & {"prefetch", "results"}:
-            raise refusal(400)
-        if self.is_older and (verb == "watch" or {"reason", "interrupted"} & fields(body)):
-            raise refusal(400)
         if verb == "watch":
             return await self.watch(body)
         if not verb:
@@ -157,16 +149,13 @@ class Broker:
             body["prefetch"] <= body["maxMessages"] and "waitTime" not in body
         )
         deliveries = [self.deliveries[int(each["receipt"])] for each in messages]
-        has_hint = not self.is_older and all(may_prefetch(each.record) for each in deliveries)
+        has_hint = all(may_prefetch(each.record) for each in deliveries)
         for at, each in enumerate(deliveries):
             each.has_hint, each.is_prefetched = has_hint, at >= body["maxMessages"] - body.get("prefetch", 0)
             if each.is_prefetched and not has_hint:
                 self.end(each, "withheld", gives_back=True)
                 messages.pop()
-        hints = {"mayPrefetch": False, "needsBackoff": False}
-        hints |= {"mayPrefetchJobs": has_hint, "acksTakeResults": not self.is_older}
-        hints |= dict.fromkeys(["takesReasons", "canWatch"], not self.is_older)
-        hints["keepsOutput"] = True
+        hints = {"mayPrefetch": False, "needsBackoff": False, "mayPrefetchJobs": has_hint}
         return {"acks": acks, "messages": messages, "hints": hints}
 
     def read_memos(self, delivery, at):

@@ -232,22 +232,6 @@ def test_the_control_queues_of_500_workers_fit_the_default_limits(site):
     assert site.keys("binding/celery.pidbox/") == []
 
 
-def test_a_cluster_below_feature_level_5_works_without_expiry(tmp_path):
-    url = f"http://127.0.0.1:{free_port()}"
-    options = ["--listen", url.removeprefix("http://"), "--data-dir", tmp_path / "data"]
-    with running(tmp_path, "serve", *options, LANEWAY_FEATURE_LEVEL_MAX="4"):
-        wait_until(lambda: get(url, "/readyz") is not None)
-        with Site(url, tmp_path) as site:
-            worker, echo = site.worker("a", "prefork"), site.task("echo")
-            assert chord([echo.s(1), echo.s(2)], site.task("total").s())().get(WAIT) == 3
-            assert site.app.control.ping(limit=1, timeout=WAIT)
-            assert b"pidbox" in (listed := get(url, "/v1/queues?limit=100"))
-            assert b"expiresAfter" not in listed
-            worker.terminate()
-            assert worker.wait(WAIT) == 0
-        assert not re.search(b"pidbox|bcast|results", get(url, "/v1/queues?limit=100"))
-
-
 def test_tls_and_keys(tmp_path):
     port = free_port()
     subprocess.run([BINARY, "init", tmp_path / "prod", "--port", str(port)], check=True)

@@ -231,17 +231,14 @@ def test_any_process_can_wait_for_a_result_without_polling(site, proxy):
         assert pickle.loads(pickle.dumps(sent)).get(0) == "done"
 
 
-@pytest.mark.parametrize("level", [5, 6])
-def test_a_chord_polls_for_a_missing_member_only_on_an_older_broker(proxy, tmp_path, level):
+def test_a_chord_does_not_complete_from_a_listing_that_lacks_a_member(proxy, tmp_path):
     listings = []
 
     def respond(request):
         status, body = request.forward()
-        if request.path.endswith("/cluster/features"):
-            body = json.dumps({**json.loads(body), "level": level}).encode()
         if request.path.endswith("/kv/list"):
             listings.append(page := json.loads(body))
-            if len(listings) <= 2:
+            if len(listings) == 1:
                 page["rows"] = [row for row in page["rows"] if "/member/b/" not in row["key"]]
                 body = json.dumps(page).encode()
         return status, body
@@ -252,11 +249,10 @@ def test_a_chord_polls_for_a_missing_member_only_on_an_older_broker(proxy, tmp_p
         parts.add("b")
         assert parts.report("a", 0, b"first") is None
         proxy.respond = respond
-        if level == 6:
-            with pytest.raises(UnavailableError, match="a member is missing"):
-                parts.report("b", 1, b"second")
+        with pytest.raises(UnavailableError, match="a member is missing"):
+            parts.report("b", 1, b"second")
         assert parts.report("b", 1, b"second").members == [b"first", b"second"]
-        assert len(listings) == 3
+        assert len(listings) == 2
 
 
 def test_results_expire_and_a_success_stays(url, tmp_path):

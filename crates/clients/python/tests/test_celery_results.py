@@ -5,7 +5,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from celery.app.task import Context
 from celery.app.trace import build_tracer
 from celery.exceptions import TimeoutError
 from celery_rig import Site
@@ -29,10 +28,7 @@ def waits(proxy):
     return [request for request in proxy.requests if request.path.endswith("/kv/wait")]
 
 
-@pytest.mark.parametrize("refusal", [None, 404, 409])
-def test_a_wait_gets_a_later_result_also_from_an_older_broker(site, proxy, refusal):
-    if refusal:
-        proxy.respond = lambda it: (refusal, b"{}") if it.path.endswith("/kv/wait") else it.forward()
+def test_a_wait_gets_a_later_result(site, proxy):
     backend = site.app.backend
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(site.app.AsyncResult("task").get, WAIT)
@@ -80,16 +76,6 @@ def test_on_message_gets_states_that_were_replaced_at_once(site, monkeypatch):
     backend.store_result("task", 0, "PROGRESS")
     site.app.AsyncResult("task").get(WAIT, on_message=on_message)
     assert seen == [0, 1, 2, 3]
-
-
-def test_a_client_of_release_0_5_gets_its_notices(site):
-    key, queue = f"{site.prefix}/celery-task-meta-task", site.queue("notices")
-    queue.create()
-    site.client.kv("celery").put(key, {"watchers": ["expired", queue.name]}, ttl=600)
-    site.app.backend.mark_as_started("task")
-    site.app.backend.mark_as_done("task", 1)
-    site.app.backend.mark_as_done("pushed", 2, Context(properties={"laneway_watcher": queue.name}))
-    assert queue.info()["approximate"]["visible"] == 3
 
 
 def test_a_task_does_not_fail_because_the_node_is_full(proxy, tmp_path, caplog):

@@ -130,11 +130,6 @@ def test_a_new_worker_discards_revoked_tasks_and_fails_one_that_keeps_crashing(s
     assert [reused.get(WAIT)] == site.notes("runs") == ["reused"]
     wait_until(site.queue("images").dead_letters)
 
-    # A client of release 0.5 only broadcasts the command.
-    monkeypatch.setattr("laneway.celery._channel.revoked_by", lambda _: [])
-    site.app.control.revoke("another")
-    wait_until(lambda: len(site.keys("revoked/")) == 4)
-
 
 def test_a_revocation_lasts_as_long_as_the_most_distant_task(site):
     def days_kept():

@@ -60,7 +60,7 @@ def test_a_stack_starts_at_the_jobs_function(tmp_path, url, client, name, mode):
             assert re.findall(r", in (\S+)", progress["failures"][-1]["stack"])[:2] == [job, "add"]
 
 
-@pytest.mark.parametrize(("kind", "status"), [("standard", 400), ("lane", 413)])
+@pytest.mark.parametrize(("kind", "status"), [("standard", 413), ("lane", 413)])
 def test_a_failure_is_reported_when_the_broker_refuses_its_details(proxy, proxied, kind, name, status):
     refusal = status, json.dumps({"error": {"code": "invalid_request", "message": "refused"}}).encode()
     proxy.respond = lambda request: refusal if b"errorClass" in request.body else request.forward()

@@ -35,7 +35,7 @@ def attempt_in(case):
         attempt.record = {"id": "1", "maxAttempts": case["sentLimit"]}
         attempt.record |= {name: case[name] for name in ("unstarted", "hasBackoff", "keepsRetrying")}
         attempt.started = 1
-        attempt.apply_queue_limit(case["queueLimit"], case["keepsRetrying"] is not None)
+        attempt.apply_queue_limit(case["queueLimit"])
         if case["ended"] != "unknownJob":
             attempt.apply_declared_limit(case["declaredLimit"])
     attempt.interruption = INTERRUPTIONS.get(case["interrupted"])

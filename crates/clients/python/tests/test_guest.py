@@ -172,16 +172,8 @@ def test_tasks_share_a_lock(url, name):
     assert counts == [0, 1, 2, 3]
 
 
-AT_LEVEL_3 = 200, b'{"level": 3, "nodes": []}'
-
-
-@pytest.mark.parametrize("is_old", [False, True])
-def test_put_leaves_a_schedule_paused(proxied, proxy, name, is_old):
+def test_put_leaves_a_schedule_paused(proxied, proxy, name):
     def respond(request):
-        if is_old and "keepPaused" in request.path:
-            return 400, b""
-        if is_old and request.path.endswith("/features"):
-            return AT_LEVEL_3
         return request.forward() if may_read or request.method != "GET" else (403, b"")
 
     def put(**options):
@@ -191,45 +183,7 @@ def test_put_leaves_a_schedule_paused(proxied, proxy, name, is_old):
     proxy.respond, may_read = respond, True
     assert [put(), put(paused=True), put(), put(paused=False)] == [False, True, True, False]
     may_read = False
-    assert [put(paused=True), put()] == [True, not is_old]
-
-
-def test_an_invalid_request_is_not_repeated_in_an_older_form(proxied, proxy, name):
-    proxied.message_queue(name).create()
-    with pytest.raises(laneway.InvalidRequestError):
-        proxied.schedule(name).put(1, queue=name, cron="never")
-    assert [each.method for each in proxy.requests].count("PUT") == 1
-
-
-@pytest.mark.parametrize(("status", "features"), [(400, AT_LEVEL_3), (409, AT_LEVEL_3), (409, (403, b""))])
-def test_cluster_without_bursts_takes_only_rates_that_need_none(
-    proxied, proxy, name, caplog, status, features
-):
-    def respond(request):
-        if request.path.endswith("/features"):
-            return features
-        return (status, b'{"error": "refused"}') if b"burst" in request.body else request.forward()
-
-    def set_group_rate(rate):
-        lanes.set_rate("g", rate)
-
-    def set_key_rate(rate):
-        jobs.create(limits=laneway.Limits(per_key=laneway.KeyLimits(rate)))
-
-    lanes, jobs = proxied.lane_queue(f"{name}-lanes"), proxied.message_queue(name)
-    lanes.create()
-    proxy.respond = respond
-    for set_rate in (set_group_rate, set_key_rate):
-        caplog.clear()
-        set_rate(laneway.Rate(5, burst=5))
-        assert not caplog.text
-        set_rate(laneway.Rate(6))
-        assert "allows a burst" in caplog.text
-        for burst in (0, 2):
-            with pytest.raises(laneway.LanewayError, match="refused"):
-                set_rate(laneway.Rate(7, burst=burst))
-    assert lanes.rate("g") == laneway.Rate(6)
-    assert jobs.info()["limits"] == {"perKey": {"rate": {"count": 6, "per": 1}}}
+    assert [put(paused=True), put()] == [True, True]
 
 
 def test_write_at_a_quota_is_tried_once_and_spares_other_lanes(proxy, name):

@@ -1,6 +1,5 @@
 import asyncio
 import dataclasses
-import json
 import threading
 import uuid
 from datetime import date, datetime, timezone
@@ -328,13 +327,6 @@ def test_a_parked_workflow_goes_on_after_a_replay(client, queue):
         broken.clear()
         assert queue.replay() == 1
         wait_until(lambda: client.workflow_handle(handle.id).status()["state"] == "succeeded")
-
-
-def test_an_old_broker_that_rejects_keep_is_an_error(proxy, proxied, name):
-    body = json.dumps({"error": {"code": "invalid_request", "message": "unknown field `keep`"}}).encode()
-    proxy.respond = lambda request: (400, body)
-    with pytest.raises(laneway.InvalidRequestError, match="keep"):
-        proxied.message_queue(name).job(name="nothing")(lambda job: None).send()
 
 
 def test_asyncio(url, name):

@@ -111,16 +111,6 @@ def test_a_request_that_is_refused_with_logs_goes_again_without(proxy, name, ref
     assert (status["state"], status["attempts"], lines_of(status)) == ("succeeded", 2, [])
 
 
-def test_a_broker_without_the_hint_gets_no_log(proxy, name):
-    def older(request):
-        status, body = request.forward()
-        return status, body.replace(b',"keepsLogs":true', b"")
-
-    proxy.respond = older
-    assert run(proxy.url, name, through_all_outcomes())["state"] == "succeeded"
-    assert not any(b"atMs" in request.body for request in proxy.requests)
-
-
 def test_the_last_lines_are_kept_whatever_they_hold(url, name):
     async def work(job):
         for value in ["€" * 2000] * 10 + ["a\ud800\0", {"b": 1}, Unprintable()]:

@@ -67,11 +67,6 @@ def test_a_job_without_the_hint_goes_back_if_its_handler_is_gone():
     assert Counter(each.deliveries[0].end for each in jobs) == {"ack": 1, "release": 6}
 
 
-def test_an_older_cluster_takes_over():
-    Simulation(jobs := many(200, "return", 0.01), [(0.1, "restore_older")]).run()
-    assert prefetched(jobs) and {(each.state, len(runs(each))) for each in jobs} == {("succeeded", 1)}
-
-
 def fill(queue, numbers, **options):
     for each in [queue.submit({"n": n}, attributes={"job": "work"}, keep=600, **options) for n in numbers]:
         yield each.result(WAIT).job_id

@@ -102,13 +102,6 @@ def test_an_existing_queue_stays_as_it_is_and_its_worker_warns_of_endless_retrie
     assert ["keep retrying" in each for each in caplog.messages] == ([] if has_dead_letter_queue else [True])
 
 
-def test_an_older_broker_gets_the_defaults_that_it_knows(proxy, proxied, name):
-    proxy.respond = lambda each: (400, b"") if b"deadLetterOnRetention" in each.body else each.forward()
-    queue = proxied.message_queue(name)
-    queue.declare("job")(lambda: None).send()
-    assert summary(queue) == (14 * DAY, False, 10)
-
-
 def test_a_key_that_cannot_change_queues_can_repeat_its_create(proxy, proxied, name):
     proxy.respond = lambda each: (403, b"") if each.method == "PATCH" else each.forward()
     queue = proxied.message_queue(name)

@@ -306,21 +306,6 @@ def test_closing_a_client_ends_its_followers(client, url, name):
             may_end.set()
 
 
-def test_an_older_broker_gives_a_clear_error(proxy, proxied, name):
-    def older(request):
-        if request.path.endswith("/events"):
-            return 404, json.dumps({"error": {"code": "no_such_route", "message": ""}}).encode()
-        status, body = request.forward()
-        return status, body.replace(b'"keepsOutput"', b'"other"')
-
-    proxy.respond, queue = older, proxied.message_queue(name)
-    job = queue.job(name="work", max_attempts=1)(lambda job: job.memo("key", pytest.fail))
-    with working(queue), pytest.raises(laneway.JobError, match=r"needs release 0\.9"):
-        (handle := job.send()).result(WAIT)
-    with pytest.raises(laneway.LanewayError, match=r"needs release 0\.9"):
-        next(handle.follow())
-
-
 @pytest.mark.parametrize("suffix", ["", "-async"])
 def test_a_child_process_that_dies_keeps_its_memos(tmp_path, url, client, name, suffix):
     shop = Shop(tmp_path, url, client, name)

@@ -178,25 +178,6 @@ def test_a_call_is_still_a_plain_value(queue):
     assert call == pickle.loads(pickle.dumps(call)) == laneway.JobCall(queue.name, "double", {"n": 1})
 
 
-@pytest.mark.parametrize("health", [(200, b"{}"), (200, b"ok"), (503, b'{"featureLevel": 4}'), (404, b"")])
-def test_below_level_5_the_worker_applies_the_declaration(proxy, proxied, name, health):
-    proxy.respond = lambda request: health if request.path == "/health" else request.forward()
-    queue = proxied.message_queue(name)
-    broken = queue.job(name="broken", max_attempts=2, backoff=0, cron="@yearly")(lambda job: 1 / 0)
-    flow = proxied.workflow()
-    flow.step("all", [broken.call()])
-    with working(queue):
-        error_of(handle := broken.send())
-        assert flow.start().wait(WAIT)["state"] == "failed"
-    assert handle.status()["attempts"] == 2
-    proxied.schedule(f"{name}.broken").delete()
-    assert not [
-        each
-        for each in proxy.requests
-        if b"maxAttempts" in each.body or (each.method == "PUT" and b"keep" in each.body)
-    ]
-
-
 def test_a_send_that_needs_a_higher_level_fails_alone(proxy, name):
     async def main():
         async with laneway.AsyncClient(proxy.url) as client:
@@ -217,26 +198,6 @@ def test_the_list_takes_an_age_in_seconds_and_a_name_of_any_length(client, queue
     for since in (1_800_000_000, -1, float("nan"), "1h", datetime(2026, 1, 1)):
         with pytest.raises(ValueError, match=r"since must be an age .* or a datetime with a time zone, not"):
             next(client.jobs(since=since))
-
-
-@pytest.mark.parametrize(
-    "field", ["messages[0].jobId", "message.keep", "steps[0].jobs[1].maxAttempts", "message.backoff"]
-)
-def test_an_option_that_the_broker_does_not_know_asks_for_an_upgrade(proxy, proxied, name, field):
-    option = field.rpartition(".")[2]
-    text = f"bad body at {field}: unknown field `{option}`, expected one of `body`"
-    proxy.respond = lambda _: (
-        400,
-        json.dumps({"error": {"code": "invalid_request", "message": text}}).encode(),
-    )
-    with pytest.raises(laneway.InvalidRequestError, match=f"^a job's {option} needs release 0.5 .* upgrade"):
-        proxied.message_queue(name).send({}, keep=60, job_id=uuid.uuid4())
-
-
-def test_listing_jobs_on_an_older_broker_asks_for_an_upgrade(proxy, proxied):
-    proxy.respond = lambda _: (404, b'{"error": "not found", "code": "no_such_route"}')
-    with pytest.raises(laneway.NotFoundError, match=r"listing jobs needs release 0\.5"):
-        next(proxied.jobs())
 
 
 def test_an_async_job_fails_with_an_exception_that_is_false(queue):

@@ -49,7 +49,7 @@ def scenario(seed):
     if draw.random() < 0.4:
         # A backlog of quick jobs makes the worker prefetch when it meets the others.
         records[:0] = many(60, "return", draw.choice([0, 0.01])) + many(draw.choice([0, 30]), "return", 0.2)
-        events += [(draw.uniform(0.03, 0.1), name) for name in some(["kill", "deploy", "restore_older"], 0.2)]
+        events += [(draw.uniform(0.03, 0.1), name) for name in some(["kill", "deploy"], 0.2)]
     simulation = Simulation(records, events, some([413, 429, 503, 507, "lost", "late"]), seed)
     simulation.has_threads = set(BLOCKING).isdisjoint(acts) and draw.random() < 0.5
     return simulation

@@ -30,7 +30,6 @@ from ._job_queues import RETENTION_MAX
 from ._job_worker import JobRunner
 from ._jobs import Limits, Rate
 from ._kv import AsyncKv
-from ._levels import JobSupport
 from ._locks import AsyncLock
 from ._message import FailedMessage, Sent
 from ._middleware import Middleware
@@ -196,7 +195,6 @@ class AsyncClient:
         self._middleware: list[Middleware] = []
         # The queues that a transaction has found to exist.
         self._job_queues: set[str] = set()
-        self._job_supports: dict[str, JobSupport] = {}
 
     def use(self, middleware: M) -> M:
         """Calls `middleware(item, call_next)` around each handler and send. The first one is outermost.
@@ -331,7 +329,6 @@ class AsyncClient:
             self._buffer = Buffer()
             self._producers.clear()
             self._job_queues.clear()
-            self._job_supports.clear()
         return self
 
     async def __aexit__(
@@ -344,14 +341,10 @@ class AsyncClient:
             self._producers[kind, queue] = kind(self._transport, self._buffer, queue)
         return self._producers[kind, queue]
 
-    def _job_support(self, queue: str) -> JobSupport:
-        if Transport.stand_in:
-            # Each test may have another broker.
-            return JobSupport(self._transport, queue)
-        if queue not in self._job_supports:
-            self._job_supports[queue] = JobSupport(self._transport, queue)
-            self._producer(MessageProducer, queue).create_queue = self.message_queue(queue)._create_for_jobs
-        return self._job_supports[queue]
+    def _job_producer(self, queue: str) -> Producer:
+        producer = self._producer(MessageProducer, queue)
+        producer.create_queue = producer.create_queue or self.message_queue(queue)._create_for_jobs
+        return producer
 
     def _start_handler(self, handler: AsyncHandler) -> StartHandler:
         check_handler(handler)
@@ -533,13 +526,9 @@ class AsyncLaneQueue(BaseLaneQueue):
 
     async def set_rate(self, group: str, rate: Rate | None) -> None:
         """Limits all workers of a consumer group together. `None` removes the limit."""
-        method, path = "DELETE" if rate is None else "PUT", self._rate_path(group)
-        await _jobs.set_limits(
-            self._transport,
-            self.name,
-            Limits(rate),
-            lambda with_burst: self._transport.call(method, path, _jobs.encode_rate(rate, with_burst)),
-        )
+        method = "DELETE" if rate is None else "PUT"
+        await self._transport.call(method, self._rate_path(group), _jobs.encode_rate(rate))
+        _jobs.warn_of_pacing(self.name, Limits(rate))
 
     def _rate_path(self, group: str) -> str:
         return f"/api/v1/consumer-groups/{escape(group)}/queues/{escape(self.name)}/rate"
@@ -762,7 +751,7 @@ class AsyncMessageQueue(BaseMessageQueue):
             body["tags"] = dict(settings["tags"])
         limits = settings.get("limits")
         if "limits" in settings:
-            body["limits"] = None if limits is None else _jobs.encode_limits(limits, with_burst=True)
+            body["limits"] = None if limits is None else _jobs.encode_limits(limits)
         if "on_exhausted" in settings:
             body["onExhausted"] = settings["on_exhausted"]
         if "dead_letter_on_expiry" in settings:
@@ -798,24 +787,19 @@ class AsyncMessageQueue(BaseMessageQueue):
         ):
             # The broker checks these settings as those of a new queue first.
             body["redrive"] = existing["redrive"]
-
-        async def write(with_burst: bool) -> None:
-            if limits and not with_burst:
-                body["limits"] = _jobs.encode_limits(limits, with_burst)
-            if settings.get("job_defaults", has_jobs) and not existing:
-                is_created = await _job_queues.create(self, fifo, body)
-            else:
-                is_created = await self._create_or_match(fifo, body)
-            if is_created or not body:
-                return
+        if settings.get("job_defaults", has_jobs) and not existing:
+            is_created = await _job_queues.create(self, fifo, body)
+        else:
+            is_created = await self._create_or_match(fifo, body)
+        if body and not is_created:
             try:
                 await self._transport.call("PATCH", self._path, body)
             except LanewayError as error:
                 # A key that may only create queues can still repeat a call that got the defaults.
                 if error.status != 403 or not await _job_queues.matches(self, fifo, body):
                     raise
-
-        await _jobs.set_limits(self._transport, self.name, limits, write)
+        if limits:
+            _jobs.warn_of_pacing(self.name, limits)
 
     async def _create_for_jobs(self, retries: bool = True) -> Mapping[str, Any] | None:
         """Creates the queue with the defaults for jobs, unless it exists. Returns its `info`, if allowed."""

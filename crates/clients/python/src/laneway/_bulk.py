@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from . import _json
 from ._errors import InvalidRequestError, LanewayError, NotFoundError, SendManyError
-from ._producer import MessageProducer
 from ._send import encode_message
 from ._workflows import JobCall, with_queues
 
@@ -28,7 +27,7 @@ class Bulk:
         if isinstance(calls, (Mapping, str)):
             raise TypeError("send_many takes an iterable with a dict of arguments or a call for each job")
         self._job, self._calls = job, iter(calls)
-        self._template = JobCall(job.queue, job.name, {}, job._options)._kept_item(None)
+        self._template = JobCall(job.queue, job.name, {}, job._options)._of(job)._kept_item(None)
         self._handles: list[Any] = []
         self._errors: dict[int, Exception] = {}
         self._page: dict[int, dict[str, Any]] = {}
@@ -61,9 +60,8 @@ class Bulk:
             raise TypeError(f"each job must be a dict of arguments or a call, not {type(given).__name__}")
         if (given.queue, given.name) != (job.queue, job.name):
             raise TypeError(f"the job {job.name!r} cannot send a call of {given.name!r} in {given.queue!r}")
-        return JobCall(job.queue, job.name, given.arguments, {**job._options, **given.options})._kept_item(
-            None
-        )
+        call = JobCall(job.queue, job.name, given.arguments, {**job._options, **given.options})
+        return call._of(job)._kept_item(None)
 
     def reject(self, error: Exception) -> None:
         """Fails the job that was read last."""
@@ -81,12 +79,11 @@ class Bulk:
     async def _send(self, client: AsyncClient) -> None:
         """Leaves in the page the jobs whose queue is missing, and raises their error."""
         job, futures, missing = self._job, {}, None
-        retries = await client._job_support(job.queue).accepted(job._retries)
-        producer = client._producer(MessageProducer, job.queue)
+        producer = client._job_producer(job.queue)
         page, self._page = self._page, {}
         for index, item in page.items():
             try:
-                futures[index] = await producer.submit(*encode_message(retries | item))
+                futures[index] = await producer.submit(*encode_message(item))
             except Exception as error:
                 self._fail(index, error)
         for index, future in futures.items():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -13,8 +12,6 @@ if TYPE_CHECKING:
 RETRY_DELAY_MAX = 12 * 3600
 _POSTPONE_MAX = 3600
 _SLEEP_MAX = 366 * 24 * 3600
-
-NEEDS_UPGRADE = "needs release 0.5 of the broker: upgrade the cluster, and finalize the upgrade"
 
 
 class LanewayError(Exception):
@@ -176,10 +173,6 @@ _REFUSED_CODES = {
     "standby",
     "superseded",
 }
-# How an older broker rejects an option of a job.
-_UNKNOWN_JOB_FIELD = re.compile(
-    r"\b(?:message|(?:messages|jobs)\[\d+\])\.(jobId|maxAttempts|backoff|keep): unknown field"
-)
 
 
 def of_response(status: int, body: object) -> LanewayError:
@@ -191,8 +184,6 @@ def of_response(status: int, body: object) -> LanewayError:
             code, message = detail.get("code", code), detail.get("message", message)
         elif isinstance(detail, str):
             code, message = body.get("code", code), body.get("detail", detail)
-    if status == 400 and (field := _UNKNOWN_JOB_FIELD.search(str(message))):
-        message = f"a job's {field[1]} {NEEDS_UPGRADE}"
     if status in (408, 429) or (status >= 500 and status != 507):
         return UnavailableError(message, code, status, retryable=True)
     return _CLASS_OF_STATUS.get(status, LanewayError)(message, code, status)
@@ -226,11 +217,6 @@ def is_disk_full(error: LanewayError) -> bool:
 
 def may_have_applied(error: LanewayError) -> bool:
     return is_worth_retrying(error) and error.code not in _REFUSED_CODES and error.status not in (408, 429)
-
-
-def needs_level_9(what: str) -> LanewayError:
-    text = "needs release 0.9 of the broker: upgrade the cluster, and finalize the upgrade"
-    return LanewayError(f"{what} {text}", "unsupported")
 
 
 def outcome_unknown(what: str, last: LanewayError) -> OutcomeUnknownError:

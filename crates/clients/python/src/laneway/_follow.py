@@ -13,7 +13,7 @@ from typing import Any, Literal
 import aiohttp
 from yarl import URL
 
-from . import _errors, _json
+from . import _json
 from ._errors import LanewayError, UnavailableError
 from ._nodes import Node
 from ._transport import Response, Retries, Transport, error_of
@@ -80,8 +80,6 @@ async def events(transport: Transport, path: str, after: str | None) -> AsyncGen
                         yield batch
             return
         except LanewayError as error:
-            if error.code == "no_such_route":
-                raise _errors.needs_level_9("following a job") from None
             retries = retries or Retries(transport.nodes, monotonic() + transport.settings.delivery_timeout)
             if not retries.allow(error):
                 raise

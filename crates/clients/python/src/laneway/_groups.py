@@ -30,13 +30,9 @@ class AsyncGroup:
 
     async def limit(self, *, max_in_flight: int | None = None, rate: Rate | None = None) -> None:
         """Gives this group a limit in place of the queue's `per_key`. With neither, that applies again."""
-
-        async def write(with_burst: bool) -> None:
-            encoded = _jobs.encode_rate(rate, with_burst)
-            body = _json.given(groupId=self._name, maxInFlight=max_in_flight, rate=encoded)
-            await self._transport.call("POST", f"{self._path}/limit", body)
-
-        await _jobs.set_limits(self._transport, self._queue, Limits(rate=rate), write)
+        body = _json.given(groupId=self._name, maxInFlight=max_in_flight, rate=_jobs.encode_rate(rate))
+        await self._transport.call("POST", f"{self._path}/limit", body)
+        _jobs.warn_of_pacing(self._queue, Limits(rate))
 
     async def purge_waiting(self) -> int:
         """Deletes this group's messages that wait for a worker, and returns how many.

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, c
 from . import _durations, _middleware, _registry, _retries, _workflows
 from ._arguments import Signature, encode_progress
 from ._bulk import Bulk, Calls
-from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep, needs_level_9
+from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
 from ._job_log import new_line, running_log
 from ._memos import MemoryStore, Run
 from ._message import Message, OnTimeout, Sent
@@ -205,8 +205,6 @@ class BaseJob(Generic[C]):
             raise RuntimeError("the job's function has returned, so it can store no more")
         if self._memo_run:
             return self._memo_run
-        if message and not message._attempt.keeps_output:
-            raise needs_level_9("a job's memo or output")
         if message and not message._attempt.record:
             raise LanewayError("this job has no record for memos or output: send it with keep", "no_record")
         store = RunStore(*self._connection(), message) if message else MemoryStore(self.memos, self.emitted)
@@ -272,7 +270,7 @@ class AsyncJob(BaseJob["AsyncClient"]):
         if not self._client:
             return self._add_in_test(step, calls)
         jobs = step_jobs(calls)
-        await _middleware.prepare_async(self._client._middleware, (job.item for job in jobs))
+        await _middleware.prepare_async(self._client._middleware, jobs)
         return await self._add(self._client, step, jobs)
 
     @overload
@@ -458,7 +456,7 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
         call, client = self.call(*args, **kwargs), self._client
 
         async def send(attributes: Mapping[str, str] | None) -> AsyncJobHandle[R]:
-            sent = await _workflows.send(client, call, call._kept_item(attributes))
+            sent = await _workflows.send(client, call.queue, call._kept_item(attributes))
             return cast("AsyncJobHandle[R]", self._handle_of_sent(sent))
 
         handle = await _middleware.send_async(

@@ -35,16 +35,11 @@ async def create(queue: AsyncMessageQueue, fifo: bool, given: wire.QueueRequest)
             settings |= await create_dead_letter_queue(queue, fifo)
         except LanewayError as error:
             # A long name or the key's scope may allow only the queue itself. Its workers warn.
-            if not _is_refusal(error):
+            if error.status not in (400, 403, 409) and error.code != "queue_exists":
                 raise
     settings |= given
     if "redrive" in settings and not given.keys() & {"deadLetterOnExpiry", "deadLetterOnRetention"}:
-        try:
-            return await queue._create_or_match(fifo, {**settings, "deadLetterOnRetention": True})
-        except LanewayError as error:
-            # The setting needs feature level 7.
-            if not _is_refusal(error):
-                raise
+        settings["deadLetterOnRetention"] = True
     return await queue._create_or_match(fifo, settings)
 
 
@@ -54,10 +49,6 @@ async def matches(queue: AsyncMessageQueue, fifo: bool, given: wire.QueueRequest
     names = "retention", "retry", "redrive", "deadLetterOnRetention"
     filled: Any = {name: info[name] for name in names if info.get(name)}
     return await queue._create_or_match(fifo, filled | given)
-
-
-def _is_refusal(error: LanewayError) -> bool:
-    return error.status in (400, 403, 409) or error.code == "queue_exists"
 
 
 def limits_in_flight(info: Mapping[str, Any]) -> bool:

@@ -19,9 +19,7 @@ _log = logging.getLogger("laneway.jobs")
 
 
 async def put(client: AsyncClient, job: Declared[...]) -> None:
-    declared, support = job._declared, client._job_support(job.queue)
-    await support.read()
-    retries = await support.accepted(job._retries)
+    declared = job._declared
     schedule = client.schedule(f"{job.queue}.{job.name}")
     try:
         await schedule.put(
@@ -32,9 +30,9 @@ async def put(client: AsyncClient, job: Declared[...]) -> None:
             time_zone=declared.get("time_zone"),
             attributes={"job": job.name},
             unique_key=declared["unique_key"] if "unique_key" in declared else await _stored_key(schedule),
-            keep=KEEP_DEFAULT if support.has_level_5 else None,
-            max_attempts=retries.get("maxAttempts"),
-            backoff=declared.get("backoff") if "backoff" in retries else None,
+            keep=KEEP_DEFAULT,
+            max_attempts=job._retries.get("maxAttempts"),
+            backoff=declared.get("backoff"),
         )
     except LanewayError as error:
         error.args = (f"cannot put the schedule of the job {job.name!r}: {error}",)

@@ -360,7 +360,7 @@ class JobRunner:
     def _start(self, message: Message) -> asyncio.Future[None]:
         attempt = message._attempt
         self._loop, attempt.started = asyncio.get_running_loop(), monotonic()
-        attempt.apply_queue_limit(self.source.attempts_max, bool(self.source.hints.get("takesReasons")))
+        attempt.apply_queue_limit(self.source.attempts_max)
         try:
             job = function_for(message, self._jobs)
         except Failed as failure:
@@ -368,8 +368,6 @@ class JobRunner:
             unknown.set_exception(failure)
             return unknown
         job._set_limits(message)
-        if not self.source.hints.get("keepsOutput"):
-            attempt.keeps_output = False
         record, limit = attempt.record, attempt.attempts_max
         # The broker does not know a limit that only the worker declares, and a crash reports no failure.
         is_enforced_here = job._always_ends or not record.get("maxAttempts")
@@ -415,7 +413,7 @@ class JobRunner:
             return
         if isinstance(report, bytes):
             self._loop.call_soon_threadsafe(self.source.report, message, report)
-        elif self.source.hints.get("keepsLogs"):
+        else:
             # Two threads may write the first line.
             log = message._attempt.log or vars(message._attempt).setdefault("log", DeliveryLog())
             if log.add(report):

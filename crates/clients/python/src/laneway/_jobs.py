@@ -5,15 +5,12 @@ from __future__ import annotations
 import functools
 import logging
 import math
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING
 
 from . import _durations
-from ._levels import at_level
 from ._pickles import with_default_fields
-from ._transport import Transport
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -61,50 +58,21 @@ class Limits:
     per_key: KeyLimits | None = None
 
 
-def encode_rate(rate: Rate | None, with_burst: bool) -> wire.Rate | None:
+def encode_rate(rate: Rate | None) -> wire.Rate | None:
     if rate is None:
         return None
-    body: wire.Rate = {"count": rate.count, "per": rate.per}
-    if with_burst:
-        body["burst"] = 0 if rate.burst is None else rate.burst
-    return body
+    return {"count": rate.count, "per": rate.per, "burst": 0 if rate.burst is None else rate.burst}
 
 
-def encode_limits(limits: Limits, with_burst: bool) -> wire.QueueLimits:
-    body: wire.QueueLimits = {
-        "rate": encode_rate(limits.rate, with_burst),
-        "maxInFlight": limits.max_in_flight,
-    }
+def encode_limits(limits: Limits) -> wire.QueueLimits:
+    body: wire.QueueLimits = {"rate": encode_rate(limits.rate), "maxInFlight": limits.max_in_flight}
     if key := limits.per_key:
-        body["perKey"] = {"rate": encode_rate(key.rate, with_burst), "maxInFlight": key.max_in_flight}
+        body["perKey"] = {"rate": encode_rate(key.rate), "maxInFlight": key.max_in_flight}
     return body
 
 
-async def set_limits(
-    transport: Transport, queue: str, limits: Limits | None, write: Callable[[bool], Awaitable[object]]
-) -> None:
-    """Calls `write` with bursts, or without them if the cluster has none and no rate needs one."""
-    rates = [each.rate for each in (limits, limits and limits.per_key) if each and each.rate]
-
-    async def with_bursts() -> None:
-        await write(True)
-        _warn_of_pacing(queue, rates)
-
-    async def without_bursts() -> None:
-        await write(False)
-        if any(rate.burst is None for rate in rates):
-            _log.warning(
-                "the rate of %r allows a burst of its count until it is set again at feature level 4", queue
-            )
-
-    if rates and all(rate.burst in (None, rate.count) for rate in rates):
-        await at_level(transport, 4, with_bursts, without_bursts)
-    else:
-        await with_bursts()
-
-
-def _warn_of_pacing(queue: str, rates: list[Rate]) -> None:
-    for rate in rates:
+def warn_of_pacing(queue: str, limits: Limits) -> None:
+    for rate in (each.rate for each in (limits, limits.per_key) if each and each.rate):
         # The broker has accepted `per`, which it also takes as text.
         if rate.burst is None and isinstance(rate.per, (int, float)) and rate.per >= _LONG_PERIOD_SECONDS:
             _warn_of_pacing_once(queue, rate)

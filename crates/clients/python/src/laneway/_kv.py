@@ -83,7 +83,7 @@ class AsyncKv:
         self, versions: Mapping[str, int], timeout: float | timedelta | None = None
     ) -> dict[str, Entry | None]:
         """Waits until one of up to 1,024 keys has another version than the given one, which is 0 for a
-        missing key. Needs feature level 6.
+        missing key.
 
         Returns keys that have changed, with `None` for those that are gone, or nothing after the timeout.
         """
@@ -149,10 +149,10 @@ def wait_request(namespace: str, versions: Mapping[str, int], seconds: float) ->
 
 
 async def read_changes(
-    transport: Transport, namespace: str, versions: Mapping[str, int], wait: float, is_optional: bool = False
+    transport: Transport, namespace: str, versions: Mapping[str, int], wait: float
 ) -> wire.KvChanges:
     changes: wire.KvChanges = await transport.long_poll(
-        "POST", lambda seconds: (WAIT_PATH, wait_request(namespace, versions, seconds)), wait, is_optional
+        "POST", lambda seconds: (WAIT_PATH, wait_request(namespace, versions, seconds)), wait
     )
     return changes
 

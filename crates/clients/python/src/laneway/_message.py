@@ -195,7 +195,7 @@ class FailedMessage:
     """The first 64 KiB of the payload."""
     is_truncated: bool
     failures: tuple[Failure, ...] = ()
-    """The last five, oldest first. A broker before 0.4 keeps none."""
+    """The last five, oldest first."""
 
     @property
     def data(self) -> Any:

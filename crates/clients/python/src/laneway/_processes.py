@@ -62,7 +62,6 @@ _SHARED = (
     "backoff",
     "can_dead_letter",
     "has_broker_limit",
-    "keeps_output",
 )
 
 

@@ -239,7 +239,7 @@ def _explained(error: LanewayError) -> Exception:
     if error.code == "payload_too_large" or error.status == 413:
         # Another attempt would meet the same limit.
         return DeadLetter(f"payload_too_large: {error}")
-    return _errors.needs_level_9("a job's memo or output") if error.code == "no_such_route" else error
+    return error
 
 
 def _new_future() -> Future[None]:

@@ -7,8 +7,6 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Literal, cast
 
 from . import _durations, _json, _retries
-from ._errors import LanewayError
-from ._levels import at_level
 from ._message import Sent
 from ._retries import Backoff
 from ._transport import Transport, escape, new_id
@@ -61,25 +59,8 @@ class AsyncSchedule:
         every = _durations.whole_seconds(every)
         times = _json.given(cron=cron, every=every, timeZone=time_zone, missed=missed, paused=paused)
         body = times | _json.given(queue=queue, lane=lane, message=message)
-        if paused is not None:
-            return await self._put(body)
-
-        async def read_and_put() -> views.Schedule:
-            return await self._put(body | {"paused": await self._is_paused()})
-
-        return await at_level(self._transport, 4, lambda: self._put(body, "?keepPaused=true"), read_and_put)
-
-    async def _put(self, body: object, query: str = "") -> views.Schedule:
-        return cast("views.Schedule", await self._transport.call("PUT", self._path + query, body))
-
-    async def _is_paused(self) -> bool:
-        try:
-            return bool((await self.info()).get("paused"))
-        except LanewayError as error:
-            # A key may have the permission to manage schedules, and not the one to read them.
-            if error.status not in (403, 404):
-                raise
-            return False
+        path = f"{self._path}?keepPaused=true" if paused is None else self._path
+        return cast("views.Schedule", await self._transport.call("PUT", path, body))
 
     async def info(self) -> views.Schedule:
         """The broker's description of it, with `nextRuns`, `lastRunAt` and `lastError`."""

@@ -162,7 +162,7 @@ class Workflow(Plan):
     def start(self) -> WorkflowHandle:
         """Creates the workflow, wholly or not at all. It can start with 1,000 jobs, which can add more."""
         steps, jobs = self._copy()
-        _middleware.prepare(self._client._middleware, (job.item for job in jobs))
+        _middleware.prepare(self._client._middleware, jobs)
         handle = WorkflowHandle(self._client, *self._client._run(lambda via: self._start(via, steps)))
         run_test_jobs()
         return handle
@@ -182,7 +182,7 @@ class Job(BaseJob["Client"]):
         if not self._client:
             return self._add_in_test(step, calls)
         jobs = step_jobs(calls)
-        _middleware.prepare(self._client._middleware, (job.item for job in jobs))
+        _middleware.prepare(self._client._middleware, jobs)
         return self._client._run(lambda client: self._add(client, step, jobs))
 
     def memo(self, key: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -253,7 +253,7 @@ class JobFunction(Declared[P], Generic[P, R]):
 
     def _send(self, call: JobCall) -> JobHandle[R]:
         def send(attributes: Mapping[str, str] | None) -> JobHandle[R]:
-            return cast("JobHandle[R]", self._handle_of_sent(self._store(call, call._kept_item(attributes))))
+            return cast("JobHandle[R]", self._handle_of_sent(self._store(call._kept_item(attributes))))
 
         handle = _middleware.send(
             self._client._middleware, self.queue, call.arguments, call._attributes(), send
@@ -261,14 +261,14 @@ class JobFunction(Declared[P], Generic[P, R]):
         run_test_jobs()
         return handle
 
-    def _store(self, call: JobCall, item: dict[str, Any]) -> Sent:
+    def _store(self, item: dict[str, Any]) -> Sent:
         running = None if Transport.stand_in else self._client._running()
-        support = running._job_supports.get(call.queue) if running else None
-        if support and (retries := support.known(call._retries())) is not None:
+        producer = running._producers.get((MessageProducer, self.queue)) if running else None
+        if producer and producer.create_queue:
             # The event loop creates a missing queue.
             with suppress(NotFoundError):
-                return self._client._send(MessageProducer, call.queue, encode_message(retries | item))
-        return self._client._run(lambda client: _workflows.send(client, call, item))
+                return self._client._send(MessageProducer, self.queue, encode_message(item))
+        return self._client._run(lambda client: _workflows.send(client, self.queue, item))
 
     def _handle_of(self, id: str, is_in_outbox: bool = False) -> JobHandle[R]:
         handle: JobHandle[R] = JobHandle(self._client, id, False, self._signature.result)

@@ -78,7 +78,6 @@ class AsyncTopic:
         item = _json.given(
             body=_json.dumps(data),
             attributes={name: value for name, value in given.items() if name not in numbers},
-            # A broker before 0.5 rejects the field.
             numberAttributes=numbers or None,
             subject=subject,
             groupId=group,

@@ -58,8 +58,8 @@ _BACKOFF_MAX = 2.0
 
 _NO_BROKER = "start a broker with `laneway dev`, or set LANEWAY_URL to the address of one"
 
-# An idle worker repeats these for ever, so HTTP instrumentation makes no spans of them.
-_UNTRACED_PATH = re.compile(r"/v1/queues/[^/]+/(?:receive|watch)|/api/v1/pop/|/v1/routing")
+# An idle worker makes these by itself, so HTTP instrumentation makes no spans of them.
+_UNTRACED_PATH = re.compile(r"/v1/queues/[^/]+/(?:receive|watch)|/api/v1/pop/|/v1/routing|/health")
 _UNRESERVED = re.compile(r"[\w.-]*", re.ASCII)
 _QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
 
@@ -185,7 +185,7 @@ def _base_url(text: str, has_ca: bool) -> str:
 class StandIn(Protocol):
     """Takes the place of the brokers of all clients, in a test."""
 
-    # It keeps jobs by itself, and has every queue and feature.
+    # It keeps jobs by itself, and has every queue.
     is_in_memory: bool
     # Without one, there is nothing to create.
     has_broker: bool
@@ -462,9 +462,7 @@ class Transport:
         headers: Mapping[str, str] | None = None,
         seconds: float | None = None,
         is_text: bool = False,
-        also_ok: int | None = None,
         takes_turn: bool = True,
-        is_optional: bool = False,
         may_abort: bool = False,
     ) -> Any:
         """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied.
@@ -488,9 +486,7 @@ class Transport:
                     headers=headers,
                     seconds=seconds or self.settings.attempt_timeout,
                     is_text=is_text,
-                    also_ok=also_ok,
                     is_idempotent=is_idempotent or may_abort,
-                    is_optional=is_optional,
                 )
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
@@ -502,13 +498,7 @@ class Transport:
                     self._calls.release()
             await retries.pause()
 
-    async def long_poll(
-        self,
-        method: str,
-        target: Callable[[float], tuple[str, object]],
-        wait: float,
-        is_optional: bool = False,
-    ) -> Any:
+    async def long_poll(self, method: str, target: Callable[[float], tuple[str, object]], wait: float) -> Any:
         """A read whose path and body `target` makes from the seconds that it may wait.
 
         A retry does not wait. So it succeeds also behind a proxy that ends every long request.
@@ -518,14 +508,12 @@ class Transport:
             content = None if body is None else _json.encode(body)
             seconds = wait + self.settings.attempt_timeout
             try:
-                return await self.request(
-                    method, path, content, seconds=seconds, wait=wait, is_optional=is_optional
-                )
+                return await self.request(method, path, content, seconds=seconds, wait=wait)
             except LanewayError as error:
                 if not _errors.is_worth_retrying(error):
                     raise
                 await asyncio.sleep(backoff(1, error))
-        return await self.call(method, *target(0), takes_turn=False, is_optional=is_optional)
+        return await self.call(method, *target(0), takes_turn=False)
 
     async def _take_turn(self, deadline: float) -> None:
         self.check_usable()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import itertools
 import math
 import uuid
@@ -21,15 +20,15 @@ from collections.abc import (
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, cast
 
 from . import _durations, _json, _middleware, _tracing
 from ._blocking import BlockingTransport
-from ._errors import NEEDS_UPGRADE, JobError, LanewayError, NotFoundError, UnavailableError, is_missing_queue
+from ._errors import JobError, LanewayError, NotFoundError, UnavailableError, is_missing_queue
 from ._follow import JobEvent, follow
 from ._message import Sent
 from ._pickles import with_default_fields
-from ._send import MessageSendOptions, check_names, message_item
+from ._send import MessageSendOptions, check_names, encode_message, message_item
 from ._transport import Transport, backoff, escape, in_halves, new_id
 
 if TYPE_CHECKING:
@@ -43,6 +42,8 @@ S = TypeVar("S", "views.Job", "views.Workflow")
 
 JobState = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 When = Literal["succeeded", "failed", "ended"]
+# The wire form of a job in a step.
+StepJob = dict[str, Any]
 
 KEEP_DEFAULT = 24 * 3600
 # The broker keeps this much of a job's name.
@@ -66,7 +67,7 @@ class WorkflowOptions(TypedDict, total=False):
     key: str | None
     """While a workflow with this key is kept, `start` returns that one."""
     group: str | None
-    """The tenant of all its jobs, whose turns, pause and limits they follow. Needs release 0.8."""
+    """The tenant of all its jobs, whose turns, pause and limits they follow."""
     keep: int | timedelta
     """Seconds for which states and results can be read after the end. Default a day."""
     timeout: int | timedelta
@@ -104,34 +105,23 @@ class JobCall:
         return self._job._retries if self._job else {}
 
     def _item(self, attributes: Mapping[str, str] | None = None) -> dict[str, Any]:
-        """Its wire form, without the retries of its declaration."""
-        return dict(
-            message_item(self.arguments, {**self.options, "attributes": attributes or self._attributes()})
-        )
+        """Its wire form. Its own options replace the retries of its declaration."""
+        options: MessageSendOptions = {**self.options, "attributes": attributes or self._attributes()}
+        return {**self._retries(), **message_item(self.arguments, options)}
 
     def _kept_item(self, attributes: Mapping[str, str] | None) -> dict[str, Any]:
         if self.options:
             return {"keep": KEEP_DEFAULT, **self._item(attributes)}
-        attributes = _tracing.add_to(attributes or self._attributes())
-        return {"keep": KEEP_DEFAULT, "body": _json.dumps(self.arguments), "attributes": attributes}
+        body, attributes = _json.dumps(self.arguments), _tracing.add_to(attributes or self._attributes())
+        return {"keep": KEEP_DEFAULT, **self._retries(), "body": body, "attributes": attributes}
 
     def _item_with_id(self) -> dict[str, Any]:
         """For a transaction or the outbox, which return the job's handle before the broker has the job."""
-        item = {"keep": KEEP_DEFAULT, **self._retries(), **self._item()}
+        item = {"keep": KEEP_DEFAULT, **self._item()}
         # A duplicate by another key would leave the id without a job.
         if not item.keys() & {"uniqueKey", "dedupId"}:
             item.setdefault("jobId", str(uuid.uuid4()))
         return item
-
-
-class StepJob(NamedTuple):
-    item: dict[str, Any]
-    retries: dict[str, Any]
-
-
-async def _encode(client: AsyncClient, jobs: Iterable[StepJob]) -> list[dict[str, Any]]:
-    support = functools.cache(client._job_support)
-    return [await support(job.item["queue"]).accepted(job.retries) | job.item for job in jobs]
 
 
 def step_job(call: JobCall, **fields: str) -> StepJob:
@@ -140,7 +130,7 @@ def step_job(call: JobCall, **fields: str) -> StepJob:
     for name, value in call.options.items():
         if value is not None and name not in _STEP_JOB_OPTIONS:
             raise TypeError(f"a job in a workflow cannot have {name!r}")
-    return StepJob({"queue": call.queue, **call._item(), **fields}, call._retries())
+    return {"queue": call.queue, **call._item(), **fields}
 
 
 async def with_queues(client: AsyncClient, queues: Iterable[str], request: Callable[[], Awaitable[T]]) -> T:
@@ -155,13 +145,11 @@ async def with_queues(client: AsyncClient, queues: Iterable[str], request: Calla
     return await request()
 
 
-async def send(client: AsyncClient, call: JobCall, item: dict[str, Any]) -> Sent:
-    item = await client._job_support(call.queue).accepted(call._retries()) | item
-
+async def send(client: AsyncClient, queue: str, item: dict[str, Any]) -> Sent:
     async def request() -> Sent:
-        return await (await client.message_queue(call.queue)._submit(item))
+        return await (await client._job_producer(queue).submit(*encode_message(item)))
 
-    return await with_queues(client, [call.queue], request)
+    return await with_queues(client, [queue], request)
 
 
 async def add(client: AsyncClient, workflow: str, step: str, receipt: str, jobs: list[StepJob]) -> int:
@@ -171,7 +159,7 @@ async def add(client: AsyncClient, workflow: str, step: str, receipt: str, jobs:
         body = {"receipt": receipt, "jobs": page}
         return (await _post_jobs(client, path, body, (job["queue"] for job in page)))["jobs"]
 
-    for page in _pages(await _encode(client, jobs)):
+    for page in _pages(jobs):
         added += sum(not job["duplicate"] for job in await in_halves(page, post))
     return added
 
@@ -213,12 +201,7 @@ async def list_page(
         "cursor": cursor,
     }
     query = "".join(f"&{field}={escape(text)}" for field, text in given.items() if text)
-    try:
-        page = await transport.call("GET", f"/v1/jobs?limit=100{query}")
-    except NotFoundError as error:
-        if error.code == "no_such_route":
-            error.args = (f"listing jobs {NEEDS_UPGRADE}",)
-        raise
+    page = await transport.call("GET", f"/v1/jobs?limit=100{query}")
     return page["jobs"], page["nextCursor"]
 
 
@@ -474,14 +457,10 @@ class Plan:
 
     def _copy(self) -> tuple[list[dict[str, Any]], list[StepJob]]:
         """The steps and all their jobs, for middleware to change."""
-        steps = [
-            step | {"jobs": [StepJob(dict(job.item), job.retries) for job in step["jobs"]]}
-            for step in self._steps
-        ]
+        steps = [step | {"jobs": [dict(job) for job in step["jobs"]]} for step in self._steps]
         return steps, [job for step in steps for job in step["jobs"]]
 
     async def _start(self, client: AsyncClient, steps: list[dict[str, Any]]) -> tuple[str, bool]:
-        steps = [step | {"jobs": await _encode(client, step["jobs"])} for step in steps]
         queues = (job["queue"] for step in steps for job in step["jobs"])
         workflow = await _post_jobs(client, "/v1/workflows", {**self._settings, "steps": steps}, queues)
         # Without a key, a duplicate is this call's own earlier attempt.
@@ -498,7 +477,7 @@ class AsyncWorkflow(Plan):
     async def start(self) -> AsyncWorkflowHandle:
         """Creates the workflow, wholly or not at all. It can start with 1,000 jobs, which can add more."""
         client, (steps, jobs) = self._client, self._copy()
-        await _middleware.prepare_async(client._middleware, (job.item for job in jobs))
+        await _middleware.prepare_async(client._middleware, jobs)
         handle = AsyncWorkflowHandle(client._transport, *await self._start(client, steps))
         await client._transport.run_test_jobs()
         return handle

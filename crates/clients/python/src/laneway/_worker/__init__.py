@@ -15,6 +15,7 @@ from typing import TypedDict
 
 from .. import _durations
 from .._errors import RETRY_DELAY_MAX, LanewayError
+from .._levels import check_level
 from .._message import Message, OnTimeout
 from .._transport import backoff
 from .batcher import BatchDispatcher, Batched
@@ -274,7 +275,7 @@ class AsyncWorker:
             await asyncio.sleep(_RELEASE_POLL_SECONDS)
 
     def _watchable(self) -> dict[Message, float] | None:
-        if not self._leases or not self._source.hints.get("canWatch"):
+        if not self._leases:
             return None
         running = (batch for batch in self._dispatcher.running if not batch.lost.is_set())
         firsts = {batch.messages[0]: batch.started for batch in running if batch.messages}
@@ -415,6 +416,8 @@ class AsyncWorker:
         wait = self._poll_seconds if request.kind == "poll" else 0
         one_per_group = self._prefetch.wants_one_per_group
         try:
+            if not self._has_received:
+                await check_level(self._source._transport)
             rejections, messages = await self._source.exchange(
                 settlements,
                 request.size,
@@ -439,12 +442,8 @@ class AsyncWorker:
                 await asyncio.sleep(started + _POLL_PAUSE - monotonic())
             return again
         except LanewayError as error:
-            has_new_fields = request.prefetch or (
-                request.size and any(each.has_result for each in settlements)
-            )
-            if error.status in (400, 409, 413) and has_new_fields:
-                # An older cluster may have taken over, and a result may fit only in a request of its own.
-                self._source.hints = {**self._source.hints, "acksTakeResults": False}
+            if error.status == 413 and request.size and any(each.has_result for each in settlements):
+                # A result may fit only in a request of its own.
                 self._planner.on_failure(error.code, monotonic())
                 return settlements
             if request.size and is_transient(error):
@@ -463,12 +462,6 @@ class AsyncWorker:
         if error.status == 413 and settlements:
             self._settler.limit.on_too_large(len(settlements))
             return settlements if len(settlements) > 1 else self._shrink(settlements[0])
-        if error.status == 400 and any(each.details for each in settlements):
-            # A broker before 0.4 does not know the details.
-            return [replace(each, details=None) for each in settlements]
-        if error.status in (400, 409) and any(each.verb == "release" and each.delay for each in settlements):
-            # The suspect may be from another cluster, and this one below feature level 8.
-            return [replace(each, delay=None) for each in settlements]
         self._report(error)
         return [each.retried() for each in settlements] if is_transient(error) else []
 
@@ -502,7 +495,7 @@ class AsyncWorker:
             source.hints["mayPrefetch"],
             bool(source.hints.get("onePerGroup")),
         )
-        if self._cancels and source.hints.get("canWatch"):
+        if self._cancels:
             self._cancels.wake()
         refused = gate.screen(messages) if source.isolates_suspects else set()
         if refused:

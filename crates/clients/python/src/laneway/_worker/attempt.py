@@ -22,8 +22,6 @@ class Attempt:
     can_dead_letter = True
     # Whether the broker has said that a limit ends it.
     has_broker_limit = False
-    # Whether the broker stores memos and output.
-    keeps_output = True
     backoff: wire.RetryPolicy | None = None
     timeout: float | None = None
     on_timeout: OnTimeout | None = None
@@ -69,12 +67,12 @@ class Attempt:
         """The attempts that count towards `attempts_max`. A limit that the broker knows counts all."""
         return self.number - (0 if self.record.get("maxAttempts") else self.record.get("unstarted") or 0)
 
-    def apply_queue_limit(self, limit: int | None, has_level_9: bool = False) -> None:
+    def apply_queue_limit(self, limit: int | None) -> None:
         """`limit` is 0 without a dead-letter queue, and `None` if it is unknown."""
         if self.record.get("keepsRetrying"):
             self.can_dead_letter, self.last_attempt = False, None
             return
-        self.has_broker_limit = has_level_9 and bool(self.record)
+        self.has_broker_limit = bool(self.record)
         self.can_dead_letter = limit != 0 or self.has_broker_limit
         self.last_attempt = self.record.get("maxAttempts") or limit or None
 

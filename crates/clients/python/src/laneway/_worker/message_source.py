@@ -25,9 +25,8 @@ if TYPE_CHECKING:
 
 # How soon a worker notices a change of its queue's retry policy.
 _RETRY_READ_SECONDS = 60
-# A request may get these for its logs alone, or from an older cluster that has taken over.
-_LOG_REFUSALS = (400, 409, 413, 429, 507)
-_NEW_FIELDS = ("reason", "interrupted")
+# A request may get these for its logs alone.
+_LOG_REFUSALS = (400, 413, 429, 507)
 _WATCH_SECONDS = 10
 
 
@@ -64,12 +63,8 @@ class MessageSource:
         offset: int = 0,
         prefetch: int = 0,
     ) -> tuple[Rejections, list[Message]]:
-        if settlements and settlements[0].verb == "sleep":
-            return await self._sleep(settlements), []
         if settlements and (not count or settlements[0].verb != "ack"):
-            takes_reasons = bool(self.hints.get("takesReasons"))
-            entries = [_entry(each, takes_reasons) for each in settlements]
-            return await self._settle(settlements[0].verb, entries), []
+            return await self._settle(settlements[0].verb, [_entry(each) for each in settlements]), []
         body: dict[str, object] = {"maxMessages": count, "visibilityTimeout": lease}
         if one_per_group:
             body["onePerGroup"] = True
@@ -132,15 +127,6 @@ class MessageSource:
         ended = response.get("ended") if isinstance(response, dict) else None
         return [each for each in messages if isinstance(ended, list) and each._receipt in ended]
 
-    async def _sleep(self, settlements: Sequence[Settlement]) -> Rejections:
-        try:
-            return await self._settle("sleep", [_entry(each) for each in settlements])
-        except LanewayError as error:
-            # A broker before 0.7 lacks the route, which must not end the worker.
-            if error.status != 404:
-                raise
-            return [LanewayError("it needs release 0.7 of the broker", error.code)] * len(settlements)
-
     async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
         def post(receipts: Sequence[object]) -> Awaitable[Any]:
             body = msgspec.json.encode({"receipts": receipts})
@@ -171,22 +157,21 @@ async def _send(request: Callable[[Sequence[object]], Awaitable[Any]], entries: 
     try:
         return await request(entries)
     except LanewayError as error:
-        names = ("log", *_NEW_FIELDS) if error.status == 400 else ("log",)
-        plain = [_without(names, each) for each in entries]
+        plain = [_without_log(each) for each in entries]
         if error.status not in _LOG_REFUSALS or plain == list(entries):
             raise
     return await request(plain)
 
 
-def _without(names: Sequence[str], entry: object) -> object:
-    if not isinstance(entry, dict) or entry.keys().isdisjoint(names):
+def _without_log(entry: object) -> object:
+    if not isinstance(entry, dict) or "log" not in entry:
         return entry
-    rest = {name: value for name, value in entry.items() if name not in names}
+    rest = {name: value for name, value in entry.items() if name != "log"}
     return rest if len(rest) > 1 else rest["receipt"]
 
 
-def _entry(settlement: Settlement, takes_reasons: bool = False) -> object:
-    entry, fields = _outcome(settlement), _reasons(settlement) if takes_reasons else {}
+def _entry(settlement: Settlement) -> object:
+    entry, fields = _outcome(settlement), _reasons(settlement)
     if log := settlement.message._attempt.log:
         fields["log"] = log.take()
     if not fields:

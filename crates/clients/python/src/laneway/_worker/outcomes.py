@@ -106,10 +106,10 @@ def decide(
     is_spent = attempt.attempts_max and attempt.starts >= attempt.attempts_max
     if is_unknown_job(error):
         # Only the broker knows whether another worker has declared it.
-        if attempt.has_broker_limit or attempt.record.get("keepsRetrying"):
+        if attempt.record:
             return fate
-        if last == 1 or attempt.record.get("maxAttempts"):
-            last = max(last or 0, _UNKNOWN_DELIVERIES)
+        if last == 1:
+            last = _UNKNOWN_DELIVERIES
     elif fate.verb == "nack" and (is_spent or attempt.gives_up):
         fate = fate._replace(verb="dead-letter", delay=None)
     # The broker would deliver it again at once.

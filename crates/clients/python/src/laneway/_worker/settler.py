@@ -51,8 +51,7 @@ class Settler:
             first = self.unsent[self._skipped]
             if first.message.lane not in self._lanes_in_flight:
                 # A broker that is refusing results would refuse the receive with them.
-                takes_results = self._source.hints.get("acksTakeResults") and not self._retries
-                fits = first.verb == "ack" and (takes_results or not self._has_results)
+                fits = first.verb == "ack" and not (self._retries and self._has_results)
                 return "acks" if fits or self._source.mixes_verbs else "other"
             self._skipped += 1
         return None

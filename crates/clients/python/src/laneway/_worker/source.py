@@ -13,6 +13,7 @@ from .._errors import LanewayError, is_disk_full
 from .._failures import ErrorDetails
 from .._message import Message
 from .._receives import Receives
+from .._transport import Transport
 
 if TYPE_CHECKING:
     from .. import _wire as wire
@@ -22,7 +23,7 @@ Verb = Literal["ack", "release", "nack", "dead-letter", "sleep"]
 Rejections = Sequence[LanewayError | None]
 
 WANT_HINTS = {"x-laneway-want-hints": "1"}
-# For a broker before 0.4, which sends none. These are safe for every queue.
+# For a worker that has got no hints. These are safe for every queue.
 NO_HINTS: wire.WorkerHints = {"mayPrefetch": False, "needsBackoff": False}
 
 
@@ -68,6 +69,7 @@ class BatchLimit:
 
 class Source(Protocol):
     queue: str
+    _transport: Transport
     receives: Receives
     # The most messages or settlements in one request.
     batch_max: int

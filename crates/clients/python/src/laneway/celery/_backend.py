@@ -37,8 +37,6 @@ Meta = dict[str, Any]
 _PAYLOAD_BYTES_MAX = (16 << 20) + (64 << 10)
 # How often `on_interval` is called, as with Redis.
 _INTERVAL = 1.0
-# The property in which a client of release 0.5 names the queue for its result.
-_WATCHER = "laneway_watcher"
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -121,10 +119,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         meta["task_id"] = bytes_to_str(task_id)
         key, session = self._key(self.get_key_for_task(task_id)), self.session
         seconds = self._failure_expires if state == states.FAILURE else self.expires
-        watcher = (getattr(request, "properties", None) or {}).get(_WATCHER)
         # Celery also passes a request when it stores the state of another task.
         name = getattr(request, "task", None) if getattr(request, "id", None) == task_id else None
-        session.part(Results).put(key, self._payload(meta), seconds, state, watcher, name)
+        session.part(Results).put(key, self._payload(meta), seconds, state, name)
         return result
 
     def mark_as_done(self, task_id: str, result: Any, request: Any = None, *args: Any, **options: Any) -> Any:

@@ -23,6 +23,7 @@ from kombu.exceptions import ChannelError, KombuError
 from kombu.transport import base, virtual
 
 from .._errors import LanewayError, NotFoundError, OutcomeUnknownError, UnavailableError
+from .._levels import check_level
 from .._message import Message
 from .._transport import new_id
 from .._worker.source import Verb
@@ -249,17 +250,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if not callback or not (accepted := self._accept(consumer, message, no_ack)):
             return False
         callback(accepted)
-        if _is_control(accepted.delivery_info.get("exchange")) and STORED not in accepted.properties:
-            self._store_revocations(accepted)
         return True
-
-    def _store_revocations(self, command: Delivery) -> None:
-        """For a client of release 0.5, which does not store them itself."""
-        try:
-            if isinstance(command.payload, dict) and (revoked := revoked_by(command.payload)):
-                self._session.run(self._session.part(Revocations).store(revoked))
-        except (KombuError, LanewayError) as error:
-            _log.warning("cannot store what a control command revokes: %s", error)
 
     def _accept(self, consumer: Consumer, message: Message, no_ack: bool) -> Any:
         if not consumer.claim(message):
@@ -380,6 +371,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if len(self.client.alt) > 1:
             _urls.warn_of_list()
         self.session.run(self.session.check())
+        if self.is_in_worker:
+            self.session.run(check_level(self.session.transport))
         return super().establish_connection()
 
     def close_connection(self, connection: object) -> None:

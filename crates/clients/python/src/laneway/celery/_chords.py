@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import math
 import sys
-import time
 from dataclasses import dataclass
 from typing import Any
 
 from .._errors import UnavailableError
 from .._kv import Entry
-from .._levels import has_level
 from .._transport import escape, new_id
 from ._results import Results
 from ._session import DAY, Operation, Session, lasting, operation
@@ -21,8 +19,6 @@ _SECONDS_MIN = 30 * DAY
 # which may be known only later, adds the rest up to `_COMPLETE`.
 _COMPLETE = 10**12
 _FINISHED = 2 * _COMPLETE
-# How long a counted member may be missing from an older broker's listing, and the pause between listings.
-_LAG_SECONDS_MAX, _LAG_PAUSE = 120, 0.1
 
 
 @dataclass(frozen=True)
@@ -124,30 +120,15 @@ class Chord:
     def _members(self) -> list[Any]:
         return [entry.value for entry in self._entries() if entry.key.startswith(f"{self._prefix}member/")]
 
-    def _list_again(self, count: int) -> list[Any] | None:
-        """The members after a listing lacked some, or None if the chord is no longer complete.
-
-        Only a cluster below feature level 6 is polled, because its listings may not wait for a commit.
-        """
-        waits = self._session.run(has_level(self._session.transport, 6))
-        deadline = time.monotonic() + _LAG_SECONDS_MAX
-        while len(members := self._members()) < count:
-            if not self._get()[0]:
-                return None
-            if waits or time.monotonic() > deadline:
-                raise UnavailableError(f"a member is missing under {self._prefix}", "retry", None, True)
-            time.sleep(_LAG_PAUSE)
-        return members
-
     def _read(self) -> Parts | None:
         version, size, added, header, run = self._get("size", "added", "header", "run")
         if not version:
             return None
-        count = size + (added or 0)
-        listed = self._members()
-        members = listed if len(listed) >= count else self._list_again(count)
-        if members is None:
-            return None
+        members = self._members()
+        if len(members) < size + (added or 0):
+            if self._get()[0] != version:
+                return None
+            raise UnavailableError(f"a member is missing under {self._prefix}", "retry", None, True)
         members.sort(key=lambda record: math.inf if record["index"] is None else record["index"])
         payloads = [self._results.payload(record) or b"" for record in members]
         parts = Parts(self._results.payload(header or {}), payloads, run or "", version)

@@ -86,7 +86,9 @@ class Exchanges:
         """Creates the queue unless it exists, and restores its bindings."""
         settings = {"retention": queue.retention, "maxMessageBytes": _MESSAGE_BYTES_MAX}
         if queue.expires_after:
-            await self._session.create_temporary_queue(queue.name, queue.expires_after, **settings)
+            await self._session.create_queue(
+                {"name": queue.name, **settings, "expiresAfter": queue.expires_after}
+            )
         elif not (info := await self.describe(queue)) or not info["redrive"]:
             dead = f"{queue.name}-dead"
             await self._session.create_queue({"name": dead, **settings, "retention": RETENTION_MAX})

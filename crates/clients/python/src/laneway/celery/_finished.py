@@ -63,9 +63,6 @@ def _find(app: Any, given_connection: object, ids: list[str]) -> tuple[str, ...]
 
 async def _add_gone(session: Session, ids: list[str], gone: list[str]) -> None:
     """A task that has a result may have been sent again under the same id."""
-    # Below this level, the broker finds no task by its id.
-    if (await session.transport.call("GET", "/health")).get("featureLevel", 0) < 6:
-        return
     for task_id in ids:
         try:
             await session.transport.call("GET", f"/v1/messages/{task_id}?kind=message")

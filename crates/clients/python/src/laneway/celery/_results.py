@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import logging
 import math
 import time
@@ -17,7 +16,7 @@ import msgspec
 from celery import current_task, states
 
 from .._errors import LanewayError
-from .._transport import backoff, escape, new_id
+from .._transport import backoff, new_id
 from ._exchanges import is_full
 from ._session import Operation, Session, lasting, operation
 
@@ -29,7 +28,7 @@ Record = dict[str, Any]
 # In base64, and with the rest of its record, it fits into a value of 64 KiB.
 _CHUNK_BYTES = 40_000
 _CHUNKS_PER_CALL = 50
-# A larger record is announced without its payload, and is not kept for a later `get`.
+# A larger record is not kept for a later `get`.
 _SMALL_CHARS_MAX = 4096
 # A waiter reads only a key's newest value. So that `on_message` still gets states that follow each other
 # quickly, a small record repeats the most recent ones.
@@ -94,27 +93,16 @@ class Results:
         return None
 
     def put(
-        self,
-        key: str,
-        payload: bytes,
-        seconds: float | None,
-        state: str = "",
-        sender: str | None = None,
-        task: object = None,
+        self, key: str, payload: bytes, seconds: float | None, state: str = "", task: object = None
     ) -> None:
-        """A success is never replaced, so a repeated task cannot change what may have been read.
-
-        Clients of release 0.5 wait on a queue, which they name as the `sender` or among a record's watchers.
-        """
+        """A success is never replaced, so a repeated task cannot change what may have been read."""
         new, is_final = self.pack(payload, seconds), state in states.READY_STATES
         if isinstance(task, str):
             # For the console.
             new["task"] = task[:_NAME_CHARS_MAX]
         old, version = self._running.pop(key, ({}, 0))
-        queues = {sender} if sender and is_final else set()
         while True:
             record = _successor(old, new, state)
-            queues.update(old.get("watchers", ()))
             write = operation("put", key, value=record, expect=version, required=True, **lasting(seconds))
             try:
                 response = (
@@ -135,10 +123,7 @@ class Results:
                 break
             old, version = response["value"] or {}, response["version"] or 0
             if old.get("state") == states.SUCCESS:
-                record = old
                 break
-        for queue in queues:
-            self._notify(queue, key, record)
         # `new` is now the record that is not stored. After a lost response, both are this call's.
         if new.get("chunks") not in (None, old.get("chunks")):
             self.discard([new])
@@ -171,19 +156,11 @@ class Results:
             self._warned_at = time.monotonic()
             _log.warning("%s: %s; a shorter result_expires keeps fewer results", what, error)
 
-    def _notify(self, queue: str, key: str, record: Record) -> None:
-        notice = {"body": json.dumps([key, record if is_small(record) else None])}
-        # The queue may have expired, and a client that gets no notice reads again within a minute.
-        with contextlib.suppress(LanewayError):
-            self._session.post(f"/v1/queues/{escape(queue)}/messages", {"messages": [notice]})
-
 
 def _successor(old: Record, new: Record, state: str) -> Record:
     record, now = {**new, "state": state, "number": old.get("number", 0) + 1}, time.time()
     if state not in states.READY_STATES:
         record["at"] = now
-        if "watchers" in old:
-            record["watchers"] = old["watchers"]
     if "at" in old and is_small(new):
         last = {name: old[name] for name in ("text", "base64", "state", "number", "at") if name in old}
         earlier = [each for each in (*old.get("earlier", ()), last) if now - each["at"] < _EARLIER_SECONDS]

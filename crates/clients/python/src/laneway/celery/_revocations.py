@@ -21,7 +21,7 @@ from ._session import DAY, Operation, Session, lasting, operation
 
 # The property with the Unix time at which a task with an ETA was sent.
 SENT_AT = "laneway_sent_at"
-# The property of a control command whose sender has stored its revocations.
+# Marks a control command whose revocations are stored. Without it, each worker of 0.9 stores them again.
 STORED = "laneway_stored"
 
 # Celery's default. After this time, an application may use a revoked id again.

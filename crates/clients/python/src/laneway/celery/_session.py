@@ -24,7 +24,6 @@ from xxhash import xxh3_64_hexdigest
 from .._blocking import BlockingTransport
 from .._errors import AuthError, LanewayError, UnavailableError
 from .._kv import AsyncKv
-from .._levels import at_level
 from .._nodes import Health, Node
 from .._threads import LoopThread
 from .._transport import Settings, in_halves, new_id
@@ -150,7 +149,6 @@ class Session:
         # Awaited when the process exits.
         self.closers: list[Callable[[], Awaitable[None]]] = []
         self._address, self._parts = address, dict[object, Any]()
-        self._queues_to_delete: set[str] = set()
         self.queue_name = address.queue_name
         atexit.register(self.close)
 
@@ -251,16 +249,6 @@ class Session:
             raise ImproperlyConfigured(f"cannot use {node.url} ({error}): {remedy}") from None
         return node
 
-    async def create_temporary_queue(self, name: str, expires_after: int, **settings: object) -> None:
-        body = {"name": name, **settings}
-        expiring = {**body, "expiresAfter": expires_after}
-
-        async def create_lasting() -> None:
-            await self.create_queue(body)
-            self._queues_to_delete.add(name)
-
-        await at_level(self.transport, 5, lambda: self.create_queue(expiring), create_lasting)
-
     async def create_queue(self, settings: Mapping[str, object]) -> None:
         """A queue that exists keeps its settings."""
         try:
@@ -315,14 +303,9 @@ class Session:
             self._thread.close()
 
     async def _close(self) -> None:
-        async def finish() -> None:
-            await asyncio.gather(*(close() for close in self.closers), return_exceptions=True)
-            for name in self._queues_to_delete:
-                with contextlib.suppress(LanewayError):
-                    await self.transport.request("DELETE", f"/v1/queues/name:{name}")
-
+        closing = asyncio.gather(*(close() for close in self.closers), return_exceptions=True)
         with contextlib.suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(finish(), self._address.timeout)
+            await asyncio.wait_for(closing, self._address.timeout)
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
         await self.transport.close()

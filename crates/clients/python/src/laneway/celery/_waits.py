@@ -1,4 +1,4 @@
-"""Reads of many results, and waits for them. A cluster below feature level 6 is polled."""
+"""Reads of many results, and waits for them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping, Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 from celery import exceptions, states
@@ -31,11 +31,9 @@ _REMEMBERED_MAX = 10_000
 _PAUSE_PER_KEY = 0.0002
 # However short the timeout, a result that is ready gets this long to be read.
 _READ_SECONDS_MIN = 2.0
-# The pause doubles between reads that end early and empty, as those of an older broker do.
+# The pause doubles between reads that end early and empty, as at a node that is shutting down.
 _POLL_SECONDS_MIN = 0.005
 _POLL_SECONDS_MAX = 0.5
-# How soon a process notices that an upgrade was finalized.
-_LEVEL_SECONDS = 30.0
 
 
 class Waits:
@@ -48,7 +46,6 @@ class Waits:
         self._unread: OrderedDict[str, None] = OrderedDict()
         self._succeeded: OrderedDict[str, Record] = OrderedDict()
         self._next_batch_at = 0.0
-        self._polls_until = 0.0
 
     def expect(self, key: str) -> None:
         with self._lock:
@@ -142,7 +139,7 @@ class Waits:
     def _post(self, versions: Mapping[str, int], until: float, give_up_at: float) -> wire.KvChanges:
         transport, now = self._session.transport, monotonic()
         wait = max(0.0, until - now)
-        if self._polls_until <= now < give_up_at:
+        if now < give_up_at:
             body = msgspec.json.encode(wait_request(self._session.namespace, versions, wait))
             with contextlib.suppress(LanewayError):
                 changes: wire.KvChanges | None = transport.request_here(
@@ -155,24 +152,7 @@ class Waits:
         return self._session.run(asyncio.wait_for(call, seconds))
 
     async def _call(self, versions: Mapping[str, int], wait: float) -> wire.KvChanges:
-        if monotonic() >= self._polls_until:
-            try:
-                return await read_changes(
-                    self._session.transport, self._session.namespace, versions, wait, is_optional=True
-                )
-            except LanewayError as error:
-                # An older node lacks the route, and a newer one refuses it below its feature level.
-                if error.status not in (404, 405, 409):
-                    raise
-            self._polls_until = monotonic() + _LEVEL_SECONDS
-        found = await self._session.kv.get_many(versions)
-        rows: list[Any] = [
-            {"key": key, "value": entry.value, "version": entry.version}
-            for key, entry in found.items()
-            if entry.version != versions[key]
-        ]
-        missing = [key for key, version in versions.items() if version and key not in found]
-        return {"rows": rows, "missing": missing, "truncated": False}
+        return await read_changes(self._session.transport, self._session.namespace, versions, wait)
 
 
 def _sleep_until(moment: float) -> None:
