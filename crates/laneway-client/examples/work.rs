@@ -5,10 +5,9 @@
 use std::io::Write;
 use std::time::Duration;
 
-use laneway_client::wire::{
-    AckStatus, ConfigureRequest, Given, Int, QueueOptionsPatch, ReplayDestination, Text,
-};
-use laneway_client::{Ack, Client, DeadLetter, DeadLetterQuery, Pop, Push};
+use laneway_client::wire::dead_letters::ReplayOptions;
+use laneway_client::wire::{AckStatus, ConfigureRequest, Given, Int, QueueOptionsPatch, Text};
+use laneway_client::{Ack, Client, DeadLetter, DeadLetterQuery, DeadLetterScope, Pop, Push};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -70,9 +69,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         queue: Some("work".to_owned()),
         ..Default::default()
     };
-    for row in client.dead_letters(&query).await?.messages {
+    for row in client
+        .dead_letters_in(&query, &DeadLetterScope::default())
+        .await?
+        .messages
+    {
         let replayed = client
-            .replay(&DeadLetter::Row(row.id), &ReplayDestination::default())
+            .replay_with(&DeadLetter::Row(row.id), &ReplayOptions::default())
             .await?;
         writeln!(
             out,

@@ -45,23 +45,19 @@ impl Client {
         query: &AuditQuery,
         category: Option<&str>,
     ) -> Result<AuditPage, ClientError> {
-        self.get(&audit_path(query, category)).await
+        let mut path = "/v1/audit".to_owned();
+        let limit = query.limit.map(|limit| limit.to_string());
+        push_given(
+            &mut path,
+            [
+                ("action", query.action.as_deref()),
+                ("category", category),
+                ("target", query.target.as_deref()),
+                ("since", query.since.as_deref()),
+                ("limit", limit.as_deref()),
+                ("cursor", query.cursor.as_deref()),
+            ],
+        );
+        self.get(&path).await
     }
-}
-
-pub(crate) fn audit_path(query: &AuditQuery, category: Option<&str>) -> String {
-    let mut path = "/v1/audit".to_owned();
-    let limit = query.limit.map(|limit| limit.to_string());
-    push_given(
-        &mut path,
-        [
-            ("action", query.action.as_deref()),
-            ("category", category),
-            ("target", query.target.as_deref()),
-            ("since", query.since.as_deref()),
-            ("limit", limit.as_deref()),
-            ("cursor", query.cursor.as_deref()),
-        ],
-    );
-    path
 }

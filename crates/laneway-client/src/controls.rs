@@ -8,8 +8,6 @@ use laneway_wire::controls::{
     DeadLetterTask, DeadLetterTasks, LaneControls, LaneControlsPatch, LanePage, PurgeLanesRequest,
     PurgeLanesResponse, TaskAction, TaskRequest,
 };
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::path::{push_given, push_query, push_segment};
 use crate::queue::queue_path;
@@ -39,19 +37,10 @@ impl Client {
         queue: &str,
         patch: &LaneControlsPatch,
     ) -> Result<LaneControls, ClientError> {
-        self.patch_controls(queue, patch, patch.retry_backoff_ms).await
-    }
-
-    /// The broker stores a retry delay of 0 like none at all, for which workers back off. So the client
-    /// remembers it.
-    pub(crate) async fn patch_controls<T: DeserializeOwned>(
-        &self,
-        queue: &str,
-        patch: &(impl Serialize + Sync),
-        retry_backoff_ms: Option<Int>,
-    ) -> Result<T, ClientError> {
         let controls = self.patch(&(queue_path(queue) + "/controls"), patch).await?;
-        match retry_backoff_ms {
+        // The broker stores a retry delay of 0 like none at all, for which workers back off. So the client
+        // remembers it.
+        match patch.retry_backoff_ms {
             Some(Int(0)) => _ = self.zero_delays().insert(queue.to_owned()),
             Some(_) => _ = self.zero_delays().remove(queue),
             None => {}

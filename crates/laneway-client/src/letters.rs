@@ -19,8 +19,7 @@ impl Client {
             .await
     }
 
-    /// The largest groups of one queue or of all, in which errors may differ in their ids and numbers. Needs
-    /// feature level 8.
+    /// The largest groups of one queue or of all, in which errors may differ in their ids and numbers.
     pub async fn pattern_groups(
         &self,
         queue: Option<&str>,
@@ -75,7 +74,7 @@ impl Client {
     }
 }
 
-pub(crate) fn page_path(kind: &str, queue: &str, cursor: Option<&str>) -> String {
+fn page_path(kind: &str, queue: &str, cursor: Option<&str>) -> String {
     let mut path = letters_path("messages", kind, queue);
     push_query(&mut path, "limit", &PAGE_MAX.to_string());
     if let Some(cursor) = cursor {

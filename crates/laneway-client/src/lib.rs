@@ -65,9 +65,6 @@ mod upgrade;
 mod webhook;
 mod worker;
 
-// Last, because the reference lists methods in the order of their modules.
-mod released;
-
 pub use access::AuditQuery;
 pub use ack::Ack;
 pub use backup::BackupDownload;

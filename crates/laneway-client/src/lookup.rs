@@ -11,7 +11,7 @@ impl Client {
     /// Finds a message in any queue, or in one queue and its dead-letter queue. `kind` is `lane` or
     /// `message`.
     ///
-    /// Fails with `message_not_found` if nothing is known of it. Needs feature level 4.
+    /// Fails with `message_not_found` if nothing is known of it.
     pub async fn find_message(
         &self,
         id: &str,

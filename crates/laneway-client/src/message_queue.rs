@@ -13,7 +13,7 @@ use crate::path::{push_given, push_query, push_segment};
 use crate::worker::Recall;
 use crate::{Client, ClientError};
 
-pub(crate) const QUEUES: &str = "/v1/queues";
+const QUEUES: &str = "/v1/queues";
 
 /// A handle to one message queue. The client's request id, if it has one, is sent as the idempotency key.
 #[derive(Clone, Debug)]

@@ -43,7 +43,7 @@ impl Client {
         self.get(&history_path(kind, queue)).await
     }
 
-    /// The same for the last day. Needs a broker of version 0.8.
+    /// The same for the last day.
     pub async fn queue_history_of_day(
         &self,
         kind: Option<&str>,
@@ -52,8 +52,7 @@ impl Client {
         self.get(&(history_path(kind, queue) + "&window=day")).await
     }
 
-    /// The live workers of a queue or realm. `kind` is as for [`Self::queue_history`]. Needs a broker of
-    /// version 0.4.
+    /// The live workers of a queue or realm. `kind` is as for [`Self::queue_history`].
     pub async fn queue_workers(&self, kind: Option<&str>, queue: &str) -> Result<QueueWorkers, ClientError> {
         let mut path = String::from("/v1/overview/workers");
         push_query(&mut path, "kind", kind.unwrap_or_default());

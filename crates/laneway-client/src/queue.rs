@@ -23,7 +23,7 @@ impl Client {
     }
 
     /// One queue with its totals and at most `limit` lanes, from 0 to 1,000. `cursor` is the previous page's
-    /// `next_cursor`. A broker before 0.6 ignores both, and responds as to [`Self::queue_with_lane_count`].
+    /// `next_cursor`.
     pub async fn lane_queue_page(
         &self,
         name: &str,

@@ -46,8 +46,7 @@ pub enum DeadLetter {
 }
 
 impl Client {
-    /// Lists the dead letters within `scope`, newest first. A cluster below feature level 3 ignores the
-    /// scope.
+    /// Lists the dead letters within `scope`, newest first.
     pub async fn dead_letters_in(
         &self,
         query: &DeadLetterQuery,
@@ -78,8 +77,7 @@ impl Client {
     }
 
     /// Puts a dead letter back at its lane's tail and removes its row, in one step, or pushes it to another
-    /// lane or with another payload first; a refusal with status 404 when there is no such row. A node of
-    /// release 0.2 ignores the option to deliver it to the failed group alone.
+    /// lane or with another payload first; a refusal with status 404 when there is no such row.
     pub async fn replay_with(
         &self,
         dead_letter: &DeadLetter,
@@ -113,7 +111,7 @@ impl Client {
     }
 }
 
-pub(crate) fn replay_path(dead_letter: &DeadLetter) -> String {
+fn replay_path(dead_letter: &DeadLetter) -> String {
     match dead_letter {
         DeadLetter::Message {
             lane_id,

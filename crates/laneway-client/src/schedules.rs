@@ -13,20 +13,7 @@ impl Client {
         if spec.paused.is_some() {
             return self.put(&path(name), spec).await;
         }
-        // Release 0.3 rejects the parameter. The slower way below also serves a key that cannot read levels.
-        let has_parameter = || async { self.features().await.is_ok_and(|features| features.level >= 4) };
-        match self.put(&(path(name) + "?keepPaused=true"), spec).await {
-            Err(ClientError::Refused(refusal)) if refusal.status == 400 && !has_parameter().await => {}
-            result => return result,
-        }
-        let mut spec = spec.clone();
-        spec.paused = match self.schedule(name).await {
-            Ok(old) => old.spec.paused,
-            // A key may have the permission to manage schedules, and not the one to read them.
-            Err(ClientError::Refused(refusal)) if matches!(refusal.status, 403 | 404) => None,
-            Err(error) => return Err(error),
-        };
-        self.put(&path(name), &spec).await
+        self.put(&(path(name) + "?keepPaused=true"), spec).await
     }
 
     /// Reads a schedule with its next runs.

@@ -131,8 +131,7 @@ impl Client {
         self.get(&query.path("/v1/lanes/parked")).await
     }
 
-    /// Like [`Self::parked_groups`], but errors that differ only in ids and numbers share a group. Needs
-    /// feature level 9.
+    /// Like [`Self::parked_groups`], but errors that differ only in ids and numbers share a group.
     pub async fn parked_pattern_groups(&self, query: &StuckQuery) -> Result<ParkedGroups, ClientError> {
         let path = query.path("/v1/lanes/parked");
         self.get(&with_query(&path, [("groupBy", Some("pattern".to_owned()))]))

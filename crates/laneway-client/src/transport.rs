@@ -134,8 +134,7 @@ impl Client {
         self
     }
 
-    /// The same client, acting in `project`. For admins of the default project. A broker of version 0.2
-    /// ignores it, which [`Client::me`] shows.
+    /// The same client, acting in `project`. For admins of the default project.
     #[must_use]
     pub fn with_project(mut self, project: &str) -> Self {
         self.project = Some(project.into());

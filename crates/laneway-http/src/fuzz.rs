@@ -9,7 +9,6 @@ use laneway_wire::queues as v1;
 
 use crate::admin::cluster;
 use crate::names::{Segments, request_id};
-use crate::queen::headers::Invalid;
 use crate::queen::{
     ack, configure, extend, fetch, lanes, message, pop, push, redrive, seek, traces, transaction,
 };
@@ -53,7 +52,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
     crate::queen::state::fuzz(&body);
     // Only panics matter here: results are dropped.
     match usize::from(route) % FUZZ_ROUTES.len() {
-        0 => drop(push::parse(None, None, &body, 100, Invalid::Rejected)),
+        0 => drop(push::parse(None, None, &body, 100)),
         1 => drop(ack::parse_single(None, &body)),
         2 => drop(ack::parse_batch(None, &body)),
         3 => drop(configure::parse(&body)),
@@ -89,7 +88,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
         }
         12 => drop(cluster::parse(&body)),
         13 => drop(seek::parse(&body)),
-        14 => drop(transaction::parse(None, &body, Invalid::Rejected)),
+        14 => drop(transaction::parse(None, &body)),
         15 => drop(fetch::parse(&body)),
         16 => drop(lanes::parse(&body)),
         _ => drop(traces::parse(&body)),
@@ -99,13 +98,13 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
 fn fuzz_queues_body(route: u8, body: &[u8]) {
     match route % 8 {
         0 => drop(call::parse::<v1::QueueSettings>(body)),
-        1 => drop(call::parse::<v1::SendRequest>(body)),
+        1 => drop(call::parse::<v1::JobBatch>(body)),
         2 => drop(call::parse::<v1::ReceiveRequest>(body)),
         3 => drop(call::parse::<v1::ReceiptsRequest>(body)),
         4 => drop(call::parse::<v1::DetailedNackRequest>(body)),
         5 => drop(call::parse::<v1::VisibilityRequest>(body)),
         6 => drop(call::parse::<v1::RedriveOptions>(body)),
-        _ => drop(call::parse::<v1::SubscriptionRequest>(body)),
+        _ => drop(call::parse::<v1::SubscriptionSpec>(body)),
     }
 }
 

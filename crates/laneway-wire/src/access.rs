@@ -147,7 +147,7 @@ pub struct KeyPage {
 pub struct EventDetails {
     #[serde(flatten)]
     pub event: AuditEvent,
-    /// `data` for a read of payloads, otherwise `management`. Empty from nodes before 0.3.
+    /// `data` for a read of payloads, otherwise `management`.
     #[serde(default)]
     pub category: String,
 }

@@ -4,7 +4,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::queues::{OnExhausted, RedriveStatus};
-pub use crate::released::{Controls, ControlsPatch};
 use crate::{Int, input};
 
 /// The controls of a lane queue.
@@ -22,7 +21,6 @@ pub struct LaneControls {
     pub retry_backoff_max_ms: u64,
     /// Lease expiries allowed per message; the next one dead-letters it. 0 allows any number.
     pub lease_expiry_limit: u32,
-    // A broker before 0.3 does not send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_exhausted: Option<OnExhausted>,
 }

@@ -28,7 +28,7 @@ pub struct BulkRequest {
     /// Part of the error text, in any letter case.
     #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error_contains: Option<String>,
-    /// The id of an error group, by error or by pattern. Needs feature level 8.
+    /// The id of an error group, by error or by pattern.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_group: Option<String>,
     /// Failed at or after this time.

@@ -1,4 +1,4 @@
-//! The headers with which clients and nodes handle a node's failure. A broker before 0.6 ignores them.
+//! The headers with which clients and nodes handle a node's failure.
 
 /// In a response: another node would serve the client better. The value is the reason.
 pub const AVOID_HEADER: &str = "x-laneway-avoid";
@@ -7,9 +7,9 @@ pub const AVOID_HEADER: &str = "x-laneway-avoid";
 /// leader.
 pub const FAIL_FAST_HEADER: &str = "x-laneway-fail-fast";
 
-/// In a long poll, with the value 1, since 0.9: a node with peers that has no response after half a second
-/// responds with 200, and sends a space each second. A line with the real status and the real body follow.
-/// The line also has the value of [`AVOID_HEADER`], if there is one, after a space.
+/// In a long poll, with the value 1: a node with peers that has no response after half a second responds with
+/// 200, and sends a space each second. A line with the real status and the real body follow. The line also
+/// has the value of [`AVOID_HEADER`], if there is one, after a space.
 pub const HEARTBEAT_HEADER: &str = "x-laneway-heartbeat";
 
 /// In a receive or pop: 32 random hex digits, which are new for each attempt.
@@ -25,13 +25,13 @@ pub const LOST_RECEIVES_MAX: usize = 8;
 /// In a receive, with the value 1: the worker confirms the start of a job's last attempt.
 pub const CONFIRMS_START_HEADER: &str = "x-laneway-confirms-start";
 
-/// In every response of a node that has peers, since 0.7. The value is 1, [`SILENT_NODE`] or [`ABSENT_NODE`].
+/// In every response of a node that has peers. The value is 1, [`SILENT_NODE`] or [`ABSENT_NODE`].
 pub const CLUSTER_HEADER: &str = "x-laneway-cluster";
 
 /// In a response of `/livez`: another node has just stopped responding, and a balancer may still lead to it.
 pub const SILENT_NODE: &str = "silent-node";
 
-/// In a response of `/livez`, since 0.8: another node has been silent for over 30 s, perhaps for good.
+/// In a response of `/livez`: another node has been silent for over 30 s, perhaps for good.
 pub const ABSENT_NODE: &str = "absent-node";
 
 /// In a receive that confirms starts: the attempt limits that the worker declares, as a form of job names and

@@ -169,15 +169,6 @@ pub struct ErrorGroup {
     pub last_failed_at: String,
 }
 
-/// A page of dead letters.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Letters {
-    /// Newest first.
-    pub messages: Vec<Letter>,
-    pub next_cursor: Option<String>,
-}
-
 /// A dead letter.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -46,7 +46,6 @@ pub mod queues;
 pub mod quotas;
 pub mod recovery;
 mod redrive;
-mod released;
 mod resources;
 mod routes;
 pub mod routing;
@@ -100,7 +99,7 @@ pub use queue::{
 };
 pub use redrive::{
     DeadLetterList, DeadLetterRow, DeleteDeadLettersResponse, Pagination, PurgeDeadLettersResponse,
-    ReplayDestination, ReplayResponse, ReplayedAs,
+    ReplayResponse, ReplayedAs,
 };
 pub use resources::{
     BusyLaneRow, Depth, Lag, LaneDepth, LaneList, NamespaceList, NamespaceRow, Overview, Spread, TaskList,

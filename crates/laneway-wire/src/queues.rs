@@ -74,14 +74,14 @@ pub use limits::{JobCounts, KeyLimits, PriorityCounts, QueueLimits};
 pub use log::{DeliveryLog, DeliveryLogLine};
 pub(crate) use message::attributes;
 pub use message::{
-    Attributes, MessageState, PeekPage, PeekedMessage, ReceiveOptions, ReceiveRequest, ReceiveResponse,
-    ReceiveResults, ReceivedMessage, SendMessage, SendRequest, SendResponse, SendResult, WorkerHints,
+    Attributes, MessageState, PeekedMessage, ReceiveRequest, ReceiveResponse, ReceivedMessage, SendResponse,
+    SendResult, WorkerHints,
 };
 pub use queue::{
     Backoff, DedupScope, OnExhausted, PurgeResponse, QueueCounts, QueueInfo, QueueInfoPage, QueueSettings,
     QueueType, RedrivePolicy, RetryPolicy,
 };
-pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveRequest, RedriveStatus};
+pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveStatus};
 pub use results::{
     Deliveries, Delivery, JobAck, JobAckRequest, JobBatchResponse, JobReceiveRequest, JobSendResult,
     JobSleep, ProgressChange, ProgressRequest, ReceivedJob, SleepRequest,
@@ -92,12 +92,8 @@ pub use settle::{
     WatchRequest, WatchResponse,
 };
 pub use subscription::{
-    Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,
-    SubscriptionRequest, SubscriptionSpec, SubscriptionState,
-};
-
-pub use crate::released::{
-    Queue, QueueDetails, QueueDetailsPage, QueuePage, QueueRequest, QueueSpec, WithOnExhausted,
+    Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
+    SubscriptionState,
 };
 
 /// Request header that makes a POST safe to retry for 10 minutes.

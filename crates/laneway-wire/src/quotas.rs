@@ -48,7 +48,6 @@ pub struct ProjectQuotas {
     pub lanes: QuotaUsage,
     pub stored_bytes: QuotaUsage,
     pub subscriptions: QuotaUsage,
-    /// Nodes before 0.4 leave it out.
     #[serde(default)]
     pub schedule_runs_per_minute: QuotaUsage,
     /// False if some partition did not respond, so that its lanes and bytes are missing.

@@ -7,9 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::input;
 use crate::push::PushStatus;
-use crate::value::Text;
 
 /// Dead letters, newest first.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -65,28 +63,6 @@ pub struct DeadLetterRow<'a> {
     pub failed_at: String,
     /// Who pushed it: the `sub` of the token that came with it.
     pub producer_sub: Option<String>,
-}
-
-/// Body of a replay; may be empty. What is left out is the message's own.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct ReplayDestination<'a> {
-    /// Another queue.
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
-    pub queue: Option<Text<'a>>,
-    /// Another lane.
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
-    pub partition: Option<Text<'a>>,
-    /// Another payload, any JSON value; `data` means the same.
-    #[serde(
-        borrow,
-        default,
-        alias = "data",
-        deserialize_with = "crate::transaction::given",
-        skip_serializing_if = "Option::is_none"
-    )]
-    pub payload: Option<&'a RawValue>,
 }
 
 /// Response to a replay: the dead letter became a new message, at the tail of its own lane or of another one.

@@ -148,14 +148,14 @@ pub struct ScheduleMessage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub unique_key: Option<String>,
-    /// Makes each run a job, whose record lasts this many seconds after its end. Needs feature level 5.
+    /// Makes each run a job, whose record lasts this many seconds after its end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "seconds")]
     pub keep: Option<u32>,
-    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs `keep` and feature level 5.
+    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
-    /// In place of the queue's `retry`. Needs `keep` and feature level 5.
+    /// In place of the queue's `retry`. Needs `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "backoff")]
     pub backoff: Option<crate::queues::RetryPolicy>,

@@ -23,7 +23,7 @@ pub struct Health {
     #[serde(flatten)]
     pub response: HealthResponse,
     /// The cluster's feature level, or the most likely one while this node's catalog is empty. Absent in
-    /// `/livez` and before release 0.5.
+    /// `/livez`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level: Option<u32>,
 }

@@ -139,11 +139,11 @@ pub struct Job {
     pub sent_at: String,
     /// RFC 3339.
     pub ended_at: Option<String>,
-    /// Its tenant, which is its `groupId` in a standard queue. Absent if it has none, or was sent below
-    /// feature level 8.
+    /// Its tenant, which is its `groupId` in a standard queue. Absent if it has none, or was sent before
+    /// release 0.8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_id: Option<String>,
-    /// Its attribute `job`. This and the following fields need feature level 5.
+    /// Its attribute `job`.
     pub name: Option<String>,
     /// The first 4 KiB of its body. Null without the permission `peek`, and in a listing without
     /// `withArguments`.
@@ -270,8 +270,7 @@ pub struct JobNameStats {
     pub waiting: Option<Percentiles>,
     /// The last attempt; null if none ran.
     pub running: Option<Percentiles>,
-    /// Attempts that were nacked or whose lease expired, also of jobs that have not ended. Absent below
-    /// feature level 8.
+    /// Attempts that were nacked or whose lease expired, also of jobs that have not ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_attempts: Option<u64>,
     /// The start of their most frequent error, with `*` for the ids and numbers that vary. Needs the
@@ -320,7 +319,7 @@ pub struct WorkflowRequest {
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub key: Option<String>,
     /// The tenant of all its jobs, up to 128 characters. By default it is the `groupId` of the jobs that have
-    /// one. Each tenant has its own keys. Needs feature level 8.
+    /// one. Each tenant has its own keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub group_id: Option<String>,
@@ -384,14 +383,14 @@ pub struct WorkflowJob {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub key: Option<String>,
-    /// The workflow's tenant, which is also the default. Needs feature level 8.
+    /// The workflow's tenant, which is also the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub group_id: Option<String>,
-    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs feature level 5.
+    /// 1 to 1,000, in place of the queue's `maxReceiveCount`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
-    /// In place of the queue's `retry`. Needs feature level 5.
+    /// In place of the queue's `retry`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<RetryPolicy>,
 }

@@ -1,4 +1,4 @@
-//! One connection to a job's events, and the keys of its memos. All need feature level 9.
+//! One connection to a job's events, and the keys of its memos.
 
 use laneway_wire::workflows::{JobEvent, JobEventKind, JobMemoPage};
 use reqwest::{Response, StatusCode};

@@ -175,8 +175,7 @@ impl<A: Serialize, R> NamedJob<A, R> {
         Ok((self.message(arguments)?.job_id(handle.id()), handle))
     }
 
-    /// The job as the message of a schedule for its queue, so that each run has a record. Needs feature
-    /// level 5.
+    /// The job as the message of a schedule for its queue, so that each run has a record.
     pub fn schedule_message(&self, arguments: &A) -> Result<ScheduleMessage, LanewayError> {
         let mut message = ScheduleMessage::new(self.encode(arguments)?.get());
         message

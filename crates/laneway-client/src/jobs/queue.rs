@@ -61,26 +61,15 @@ impl Queue {
         self.cluster.retry(None, deadline, read).await
     }
 
-    /// Returns `None` if the queue exists with other settings. It sends no `forJobs`, which brokers before
-    /// 0.9 reject.
+    /// Returns `None` if the queue exists with other settings.
     async fn create_with_defaults(
         &self,
         mut queue: QueueSettings,
         deadline: Option<Instant>,
     ) -> Result<Option<QueueInfo>, LanewayError> {
         queue.name = Some(self.name.to_string());
-        let chosen = queue.dead_letter_on_retention;
-        if let Some(dead) = job_defaults::fill(&self.name, &mut queue, true) {
+        if let Some(dead) = job_defaults::fill(&self.name, &mut queue) {
             self.declare(&dead, deadline).await?;
-        }
-        if queue.dead_letter_on_retention != chosen {
-            match self.declare(&queue, deadline).await {
-                // The setting needs feature level 7.
-                Err(error) if matches!(error.status(), Some(400 | 409)) => {
-                    queue.dead_letter_on_retention = None
-                }
-                result => return result,
-            }
         }
         self.declare(&queue, deadline).await
     }

@@ -1,5 +1,4 @@
-//! Listing and counting jobs, acting on many, their figures by name, and deleting one. All need feature
-//! level 5 unless noted.
+//! Listing and counting jobs, acting on many, their figures by name, and deleting one.
 
 use laneway_wire::workflows::{JobNames, JobPage, JobState, JobStates, MatchedJobs};
 
@@ -27,7 +26,7 @@ pub struct JobQuery {
     pub error: Option<String>,
     /// Like `since`, for the latest time.
     pub until: Option<String>,
-    /// Only those whose arguments contain this JSON, such as `{"order": 17}`. Needs feature level 9.
+    /// Only those whose arguments contain this JSON, such as `{"order": 17}`.
     pub arguments: Option<String>,
 }
 
@@ -61,7 +60,7 @@ pub enum JobAction {
     RunNow,
     /// Replays those that are dead letters.
     Replay,
-    /// Deletes their memos first. Needs feature level 9.
+    /// Deletes their memos first.
     ReplayWithoutMemos,
 }
 
@@ -73,17 +72,17 @@ impl Client {
         self.get(&path).await
     }
 
-    /// Counts one batch of matching jobs. Needs feature level 8.
+    /// Counts one batch of matching jobs.
     pub async fn count_jobs(&self, query: &JobQuery) -> Result<MatchedJobs, ClientError> {
         self.get(&query.path("/v1/job-count".to_owned())).await
     }
 
-    /// Counts one batch of matching jobs by state. Needs a broker of 0.9.
+    /// Counts one batch of matching jobs by state.
     pub async fn count_job_states(&self, query: &JobQuery) -> Result<JobStates, ClientError> {
         self.get(&query.path("/v1/job-states".to_owned())).await
     }
 
-    /// Acts on one batch of matching jobs, or in a dry run counts it. Needs feature level 8.
+    /// Acts on one batch of matching jobs, or in a dry run counts it.
     pub async fn act_on_jobs(
         &self,
         action: JobAction,
@@ -107,7 +106,7 @@ impl Client {
         self.get(&path("/v1/queues", &[queue, "job-names"])).await
     }
 
-    /// The same for the last day. Needs feature level 8.
+    /// The same for the last day.
     pub async fn job_names_of_day(&self, queue: &str) -> Result<JobNames, ClientError> {
         self.get(&(path("/v1/queues", &[queue, "job-names"]) + "?window=day"))
             .await

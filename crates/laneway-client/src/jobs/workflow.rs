@@ -61,7 +61,7 @@ impl Workflow {
         self
     }
 
-    /// Makes all its jobs those of one tenant, whose turns, pause and limits they follow. Needs release 0.8.
+    /// Makes all its jobs those of one tenant, whose turns, pause and limits they follow.
     pub fn group(mut self, group: impl Into<String>) -> Self {
         self.request.group_id = Some(group.into());
         self

@@ -16,14 +16,14 @@ use crate::path::push_query;
 impl MessageQueue {
     /// Sends 1 to 100 messages. Each can fail alone, so check every result. An invalid control fails the
     /// whole request, and nothing is stored.
-    pub async fn send_jobs(&self, messages: Vec<JobMessage>) -> Result<SendResponse, ClientError> {
+    pub async fn send_messages(&self, messages: Vec<JobMessage>) -> Result<SendResponse, ClientError> {
         let mut batch = JobBatch::default();
         batch.messages = messages;
         self.client.post(&self.path(&["messages"]), &batch).await
     }
 
     /// Sends one named job, and waits for its end for up to its `wait_time`. The broker creates a missing
-    /// queue if the key may. Needs a broker of release 0.9; [`crate::NamedJob`] works with earlier ones too.
+    /// queue if the key may.
     pub async fn send_named_job(&self, job: &SendJobRequest) -> Result<SendJobResponse, ClientError> {
         let wait = Duration::from_secs(job.wait_time.unwrap_or(0).into());
         self.client.post_waiting(&self.path(&["jobs"]), job, wait).await
@@ -90,10 +90,6 @@ impl MessageQueue {
         limit: u32,
         cursor: Option<&str>,
     ) -> Result<PeekedJobPage, ClientError> {
-        self.client.get(&self.peek_path(state, limit, cursor)).await
-    }
-
-    pub(crate) fn peek_path(&self, state: Option<MessageState>, limit: u32, cursor: Option<&str>) -> String {
         let mut path = self.path(&["messages"]);
         push_query(&mut path, "limit", &limit.to_string());
         if let Some(state) = state {
@@ -102,6 +98,6 @@ impl MessageQueue {
         if let Some(cursor) = cursor {
             push_query(&mut path, "cursor", cursor);
         }
-        path
+        self.client.get(&path).await
     }
 }

@@ -176,7 +176,7 @@ impl NewMessage {
     }
 
     /// Chooses the id of a job, which must be a UUID. Sending it again is a duplicate while the record lasts,
-    /// so it excludes a dedup id and a unique key. Needs feature level 5.
+    /// so it excludes a dedup id and a unique key.
     #[must_use]
     pub fn job_id(mut self, id: impl Into<String>) -> Self {
         self.controls.job_id = Some(id.into());
@@ -184,7 +184,7 @@ impl NewMessage {
     }
 
     /// Allows a job 1 to 1,000 attempts, in place of its queue's limit. The broker counts them, so one that
-    /// kills its worker counts too. Needs feature level 5.
+    /// kills its worker counts too.
     #[must_use]
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.controls.max_attempts = Some(attempts);
@@ -192,7 +192,7 @@ impl NewMessage {
     }
 
     /// Makes a job wait `first` after its first failure, and twice as long after each further one, up to
-    /// `max`. Both are rounded up to seconds, and are at most 12 hours. Needs feature level 5.
+    /// `max`. Both are rounded up to seconds, and are at most 12 hours.
     #[must_use]
     pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
         self.controls.backoff = Some(exponential_backoff(first, max));

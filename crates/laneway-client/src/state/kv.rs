@@ -141,7 +141,7 @@ impl Kv {
     }
 
     /// Waits until one of up to 1,024 keys has another version than the given one, which is 0 for a missing
-    /// key. Returns keys that have changed, with `None` for those that are gone. Needs feature level 6.
+    /// key. Returns keys that have changed, with `None` for those that are gone.
     ///
     /// Cancel safe, so limit it with `tokio::time::timeout`.
     pub async fn wait<T: DeserializeOwned>(

@@ -29,8 +29,7 @@ const LOG_DELAY: Duration = Duration::from_millis(100);
 /// A page of added jobs ends with the job that reaches this size, well below the broker's 16 MiB.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// A running job. If it is cancelled, its handler's future is dropped within about a second, or below feature
-/// level 9 at the next renewal or progress.
+/// A running job. If it is cancelled, its handler's future is dropped within about a second.
 #[derive(Clone, Debug)]
 pub struct Job(Message);
 

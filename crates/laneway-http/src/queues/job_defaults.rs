@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use laneway_core::internal::controls::Flag;
 use laneway_core::messages::QueueKey;
-use laneway_node::FeatureLevel;
 use laneway_node::messages::{ErrorCode, Messages, NewQueue, Queue, QueueRef};
 use laneway_wire::queues::QueueSettings;
 use laneway_wire::queues::job_defaults::{self, ATTEMPTS, RETENTION_SECONDS, RETRY};
@@ -24,9 +23,8 @@ pub(crate) async fn create(
     key: Option<&str>,
 ) -> Result<(Arc<Queue>, bool), ApiError> {
     job_defaults::check_name(name, &given).map_err(ApiError::bad_request)?;
-    let keeps_expired = call.gateway.node.has_level(FeatureLevel::RELEASE_0_7).await?;
     let mut settings = given;
-    let dead = job_defaults::fill(name, &mut settings, keeps_expired);
+    let dead = job_defaults::fill(name, &mut settings);
     let dead_name = job_defaults::dead_letter_queue(name);
     if dead.is_some() && !call.caller().can_access(&dead_name) {
         return Err(ApiError::forbidden(format!(

@@ -93,7 +93,7 @@ impl PopArgs {
             }
         }
         if client
-            .controls(&self.queue)
+            .lane_controls(&self.queue)
             .await
             .is_ok_and(|controls| controls.paused)
         {

@@ -269,7 +269,7 @@ async fn get(client: &Client, which: &AnyQueue, page: &lanes::PageArgs, json: bo
 async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bool) -> Result<String> {
     let Some(queue) = which.message_queue(client).await? else {
         // Fails on a mistyped name, which configuring would create.
-        match client.controls(&which.name).await {
+        match client.lane_controls(&which.name).await {
             Err(ClientError::Refused(mut refusal)) if refusal.status == 404 && which.kind.is_none() => {
                 refusal.message = format!("there is no queue {:?}: see laneway ctl queue list", which.name);
                 return Err(ClientError::Refused(refusal).into());

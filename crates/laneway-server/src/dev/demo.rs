@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Result;
-use laneway_client::wire::queues::{Nack, ReceiveRequest, SendMessage};
+use laneway_client::wire::queues::{JobMessage, Nack, ReceiveRequest};
 use laneway_client::wire::schedules::ScheduleSpec;
 use laneway_client::wire::topics::PublishMessage;
 use laneway_client::wire::{AckStatus, ConfigureRequest, Message};
@@ -100,7 +100,7 @@ async fn create_all(client: &Client) -> Result<()> {
             .configure(&serde_json::from_str::<ConfigureRequest<'_>>(&request)?)
             .await?;
         client
-            .set_controls(
+            .set_lane_controls(
                 queue,
                 &from_value(json!({"retryBackoffMs": 1000, "leaseExpiryLimit": 2}))?,
             )
@@ -199,14 +199,9 @@ async fn sell(client: &Client, round: usize) -> Result<()> {
     } else {
         "example"
     };
-    let body = json!({"to": format!("orders@{customer}.{domain}"), "subject": "Your receipt"}).to_string();
-    client
-        .message_queue(EMAILS)
-        .send(vec![SendMessage {
-            body,
-            ..SendMessage::default()
-        }])
-        .await?;
+    let mut email = JobMessage::default();
+    email.body = json!({"to": format!("orders@{customer}.{domain}"), "subject": "Your receipt"}).to_string();
+    client.message_queue(EMAILS).send_messages(vec![email]).await?;
     Ok(())
 }
 

@@ -16,7 +16,7 @@ pub struct QueueWorkers {
     pub webhooks: usize,
     /// The backlogs that have no known consumer and no message in flight.
     pub unattended: Vec<UnattendedBacklog>,
-    /// Nodes that did not respond or run a release before 0.4. Their workers are unknown.
+    /// Nodes that did not respond. Their workers are unknown.
     pub missing_nodes: Vec<u16>,
     /// A node has more workers than it keeps track of, so some may be left out, and `unattended` is empty.
     pub truncated: bool,

@@ -29,8 +29,7 @@ pub fn check_name(name: &str, settings: &QueueSettings) -> Result<(), String> {
 }
 
 /// Fills in what `settings` leaves out, and returns the dead-letter queue that this calls for.
-/// `keeps_expired` needs feature level 7.
-pub fn fill(name: &str, settings: &mut QueueSettings, keeps_expired: bool) -> Option<QueueSettings> {
+pub fn fill(name: &str, settings: &mut QueueSettings) -> Option<QueueSettings> {
     settings.for_jobs = None;
     settings.retention.get_or_insert(RETENTION_SECONDS);
     let dead = settings.redrive.is_absent().then(|| QueueSettings {
@@ -49,7 +48,7 @@ pub fn fill(name: &str, settings: &mut QueueSettings, keeps_expired: bool) -> Op
         }
     }
     let has_redrive = matches!(settings.redrive, Given::Value(_));
-    if keeps_expired && has_redrive && settings.dead_letter_on_expiry.is_none() {
+    if has_redrive && settings.dead_letter_on_expiry.is_none() {
         settings.dead_letter_on_retention.get_or_insert(true);
     }
     dead

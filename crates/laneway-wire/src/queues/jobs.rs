@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, PeekedMessage, SendMessage};
+use super::{Attributes, PeekedMessage};
 use crate::input;
 
 words! {
@@ -80,29 +80,16 @@ pub struct JobMessage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub keep: Option<u32>,
-    /// A UUID to be the job's id. While its record lasts, a repeat is a duplicate. Needs `keep` and feature
-    /// level 5, and excludes `uniqueKey` and `dedupId`.
+    /// A UUID to be the job's id. While its record lasts, a repeat is a duplicate. Needs `keep`, and excludes
+    /// `uniqueKey` and `dedupId`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_id: Option<String>,
-    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs `keep` and feature level 5.
+    /// 1 to 1,000, in place of the queue's `maxReceiveCount`. Needs `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
-    /// In place of the queue's `retry`. Needs `keep` and feature level 5.
+    /// In place of the queue's `retry`. Needs `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<super::RetryPolicy>,
-}
-
-impl From<SendMessage> for JobMessage {
-    fn from(message: SendMessage) -> Self {
-        Self {
-            body: message.body,
-            attributes: message.attributes,
-            delay: message.delay,
-            group_id: message.group_id,
-            dedup_id: message.dedup_id,
-            ..Self::default()
-        }
-    }
 }
 
 /// Moves a message that is not in flight to another time. It takes one of the two fields.
@@ -199,8 +186,7 @@ pub struct Rate {
     #[serde(deserialize_with = "super::required_seconds")]
     pub per: u32,
     /// How many deliveries can come at once after a lull, on top of the rate: up to `count`, which is the
-    /// default. With 0 they are spread out, and no span of `per` has more than `count`. Needs feature
-    /// level 4.
+    /// default. With 0 they are spread out, and no span of `per` has more than `count`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst: Option<u32>,
 }

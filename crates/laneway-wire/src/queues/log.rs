@@ -10,7 +10,7 @@ use crate::input;
 const LINES_MAX: usize = 1_024;
 
 /// All that one delivery of a job has logged so far. It replaces what the delivery sent before. It is ignored
-/// unless the message is a job, and below feature level 8.
+/// unless the message is a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]

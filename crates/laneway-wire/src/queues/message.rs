@@ -7,8 +7,7 @@ use schemars::JsonSchema;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-use super::{ATTRIBUTES_MAX, ErrorDetail, SettleResult};
-use crate::input;
+use super::{ATTRIBUTES_MAX, ErrorDetail};
 
 /// Names and values of a message's attributes.
 pub type Attributes = BTreeMap<String, String>;
@@ -16,40 +15,6 @@ pub type Attributes = BTreeMap<String, String>;
 words! {
     /// Delivery state of a message.
     MessageState { Visible = "visible", InFlight = "inFlight", Delayed = "delayed" }
-}
-
-/// Body of a send.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct SendRequest {
-    /// 1 to 100 messages, at most 16 MiB together.
-    #[serde(deserialize_with = "input::objects")]
-    pub messages: Vec<SendMessage>,
-}
-
-/// A message to send.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct SendMessage {
-    /// Any text.
-    pub body: String,
-    /// At most 10. Names that start with the cluster's `attribute_prefix`, by default `laneway.`, are
-    /// reserved.
-    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
-    #[serde(deserialize_with = "attributes")]
-    pub attributes: Attributes,
-    /// Standard queues only: seconds until it is visible, 0 to 900.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "super::seconds")]
-    pub delay: Option<u32>,
-    /// Required on FIFO queues and rejected on standard queues.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
-    pub group_id: Option<String>,
-    /// A message with the same id within 5 minutes is a duplicate.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
-    pub dedup_id: Option<String>,
 }
 
 /// Response to a send.
@@ -101,49 +66,6 @@ pub struct ReceiveRequest {
 pub struct ReceiveResponse {
     /// May be empty.
     pub messages: Vec<ReceivedMessage>,
-}
-
-/// Body of a receive, which may carry acks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(rename = "ReceiveRequest")]
-#[non_exhaustive]
-pub struct ReceiveOptions {
-    /// 1 to 100. Default 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_messages: Option<u32>,
-    /// Long poll timeout in seconds, 0 to 60. Default 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "super::seconds")]
-    pub wait_time: Option<u32>,
-    /// Overrides the queue's visibility timeout.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "super::seconds")]
-    pub visibility_timeout: Option<u32>,
-    /// Up to 100 receipts to acknowledge first. A receive with acks cannot long-poll.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(deserialize_with = "super::settle::optional_receipts")]
-    pub ack: Vec<String>,
-    /// Returns at most one message of each group. It needs a FIFO queue, and a request without an idempotency
-    /// key.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub one_per_group: bool,
-}
-
-/// Response to a receive, with the results of its acks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-#[schemars(rename = "ReceiveResponse")]
-#[non_exhaustive]
-pub struct ReceiveResults {
-    /// May be empty.
-    pub messages: Vec<ReceivedMessage>,
-    /// One result per receipt in `ack`, in request order. Absent without acks.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub acks: Vec<SettleResult>,
-    /// Only with messages, and if the request has the header `x-laneway-want-hints`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hints: Option<WorkerHints>,
 }
 
 /// What a worker needs to know of its queue's settings, which its key may not be allowed to read.
@@ -206,16 +128,6 @@ pub struct ReceivedMessage {
     pub receipt: String,
     /// When the receipt expires, RFC 3339.
     pub visible_at: String,
-}
-
-/// A page of messages.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct PeekPage {
-    /// In the order sent.
-    pub messages: Vec<PeekedMessage>,
-    /// The `cursor` of the next page; null on the last page.
-    pub next_cursor: Option<String>,
 }
 
 /// A message that was read without being received.

@@ -229,7 +229,7 @@ pub struct QueueInfo {
     /// The attributes of SQS that have no field here. Absent if there are none, and in a list of queues.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sqs_attributes: BTreeMap<String, String>,
-    /// Null while a partition is unavailable, and before an upgrade is finalized.
+    /// Null while a partition is unavailable.
     #[serde(default)]
     pub jobs: Option<JobCounts>,
 }

@@ -40,22 +40,6 @@ pub struct RedriveOptions {
     pub on_expired: Option<OnExpired>,
 }
 
-/// Starts a redrive that skips expired messages. [`RedriveOptions`] offers the other choices.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct RedriveRequest {
-    /// Id or `name:<name>` of a queue of the same type. Default: each message's source queue.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub destination_queue_id: Option<String>,
-    /// 1 to 10000. Default 500.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_messages_per_second: Option<u32>,
-    /// Count the messages and move none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
-    pub dry_run: Option<bool>,
-}
-
 /// A redrive and its progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -103,7 +103,7 @@ pub struct ReceivedJob {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unstarted: Option<u32>,
     /// How many of its latest attempts in a row ended because their lease expired, up to 4. Such a job may be
-    /// crashing its workers. Absent if there were none, and below feature level 8.
+    /// crashing its workers. Absent if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiries: Option<u32>,
     /// Whether it has a unique key. Absent if false.
@@ -194,8 +194,7 @@ enum AckEntry {
 pub struct JobAck {
     /// The receipt of the delivery.
     pub receipt: String,
-    /// Any JSON value of up to 1 MiB, or 64 KiB below feature level 7. It is ignored unless the message is a
-    /// job.
+    /// Any JSON value of up to 1 MiB. It is ignored unless the message is a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<RawValue>>,
     /// What the job has logged in this delivery.

@@ -54,12 +54,11 @@ enum ReleaseEntry {
 pub struct Release {
     /// The receipt of the delivery.
     pub receipt: String,
-    /// Seconds until the message is visible again. Default 0. More needs feature level 8.
+    /// Seconds until the message is visible again. Default 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub delay: Option<u32>,
-    /// Whether the job had started, so that its timeline keeps the run. Default false. It is ignored below
-    /// feature level 9.
+    /// Whether the job had started, so that its timeline keeps the run. Default false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub interrupted: bool,
     /// What the job has logged in this delivery.
@@ -67,7 +66,7 @@ pub struct Release {
     pub log: Option<DeliveryLog>,
 }
 
-/// Body of a nack, with the fields that release 0.3 had.
+/// Body of a nack, without the details of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NackRequest {

@@ -8,32 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::input;
 
-/// Creates a subscription.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct SubscriptionRequest {
-    /// An `http` or `https` URL of at most 2048 bytes, without a user name or password.
-    pub url: String,
-    /// Concurrent requests, 1 to 1000. Default 10.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_in_flight: Option<u32>,
-    /// Seconds to wait for a response, 1 to 900. Default 30.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "super::seconds")]
-    pub timeout: Option<u32>,
-    /// Key of the `Laneway-Signature` header, 1 to 1024 bytes. It is never returned. Without it deliveries
-    /// are not signed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret: Option<String>,
-}
-
-/// Omits the secret, and the URL, which may hold a token.
-impl fmt::Debug for SubscriptionRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SubscriptionRequest").finish_non_exhaustive()
-    }
-}
-
 /// Creates a subscription, optionally with secret headers.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -111,16 +85,6 @@ pub struct Subscription {
     pub paused: bool,
     /// RFC 3339.
     pub created_at: String,
-}
-
-/// A page of subscriptions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct SubscriptionPage {
-    /// Oldest first.
-    pub subscriptions: Vec<Subscription>,
-    /// The `cursor` of the next page; null on the last page.
-    pub next_cursor: Option<String>,
 }
 
 /// How a subscription's deliveries are going.

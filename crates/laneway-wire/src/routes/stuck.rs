@@ -26,7 +26,7 @@ const GROUP: Parameter = ("group", Text, "Id of an error group.");
 const GROUP_BY: Parameter = (
     "groupBy",
     Text,
-    "error, or pattern to ignore the ids and numbers in errors, which needs feature level 9. Default: error.",
+    "error, or pattern to ignore the ids and numbers in errors. Default: error.",
 );
 const STATE: Parameter = (
     "state",

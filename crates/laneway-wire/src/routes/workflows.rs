@@ -36,12 +36,12 @@ const ERROR: Parameter = (
 const ARGUMENTS: Parameter = (
     "arguments",
     Text,
-    "Only those whose arguments contain this JSON object or array, such as `{\"order\": 17}`. Needs feature level 9.",
+    "Only those whose arguments contain this JSON object or array, such as `{\"order\": 17}`.",
 );
 const WITH_ARGUMENTS: Parameter = (
     "withArguments",
     Boolean,
-    "Also gives their `arguments`, and the `progress` of those that have not ended. Needs feature level 9.",
+    "Also gives their `arguments`, and the `progress` of those that have not ended.",
 );
 const SINCE: Parameter = (
     "since",

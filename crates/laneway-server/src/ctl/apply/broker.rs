@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow, ensure};
 use laneway_client::wire::queues::QueueInfo;
+use laneway_client::wire::queues::SubscriptionPatch;
 use laneway_client::wire::{ConfigureRequest, QueueOptionsPatch, QueueRow};
 use laneway_client::{Client, ClientError};
 use laneway_node::FeatureLevel;
@@ -310,7 +311,8 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
             let (queue, paused) = (client.message_queue(&by_name(parent)), fields.remove("paused"));
             let paused = paused == Some(true.into());
             if action == Action::Update {
-                queue.pause_subscription(id, paused).await?;
+                let patch = SubscriptionPatch { paused: Some(paused) };
+                queue.update_subscription(id, &patch).await?;
             } else if action != Action::Delete {
                 // The old webhook stays if the broker rejects the new one.
                 create_webhook(client, parent, fields, paused).await?;
@@ -356,7 +358,8 @@ async fn create_webhook(client: &Client, queue: &str, mut fields: Fields, paused
     let queue = client.message_queue(&by_name(queue));
     let created = queue.subscribe_with(&request(fields)?).await?.subscription;
     if paused && !created.paused {
-        queue.pause_subscription(&created.id, true).await?;
+        let patch = SubscriptionPatch { paused: Some(true) };
+        queue.update_subscription(&created.id, &patch).await?;
     }
     Ok(())
 }

@@ -228,7 +228,7 @@ impl Definitions {
         given.remove(group_limits::FIELD);
         let mut settings = serde_json::from_value(given.into()).map_err(|error| error.to_string())?;
         job_defaults::check_name(&key.name, &settings)?;
-        let dead = job_defaults::fill(&key.name, &mut settings, true);
+        let dead = job_defaults::fill(&key.name, &mut settings);
         for (name, value) in fields_of(&settings) {
             fields.entry(name).or_insert(value);
         }

@@ -7,7 +7,7 @@ use laneway_client::Client;
 use laneway_client::wire::dead_letters::LetterReplay;
 use laneway_client::wire::failures::LetterDetails;
 use laneway_client::wire::inspect::QueueSummary;
-use laneway_client::wire::queues::Queue;
+use laneway_client::wire::queues::QueueInfo;
 use serde_json::json;
 
 use crate::ctl::facts::{add_facts, add_failures};
@@ -35,10 +35,10 @@ pub(super) struct Found {
 
 impl Holder {
     /// The queue's dead-letter queue, or else the queue itself.
-    pub(super) async fn of(client: &Client, queue: Queue) -> Result<Self> {
+    pub(super) async fn of(client: &Client, queue: QueueInfo) -> Result<Self> {
         let (name, source) = match &queue.redrive {
             Some(policy) => {
-                let holder = client.message_queue(&policy.dead_letter_queue).get().await?;
+                let holder = client.message_queue(&policy.dead_letter_queue).describe().await?;
                 (holder.name, Some(queue.name))
             }
             None => (queue.name, None),
@@ -187,7 +187,7 @@ pub(super) async fn find(client: &Client, queue: Option<&str>, id: &str) -> Resu
 }
 
 /// The dead letters of the message whose send returned `id`. After any error the caller searches, which also
-/// works for other ids and on an older broker.
+/// works for other ids.
 async fn of_message(client: &Client, queue: Option<&str>, id: &str) -> Vec<Found> {
     let Ok(message) = client.find_message(id, queue, None).await else {
         return Vec::new();

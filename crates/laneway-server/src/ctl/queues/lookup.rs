@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use laneway_client::wire::QueueList;
-use laneway_client::wire::queues::{Queue, QueueCounts, QueueType};
+use laneway_client::wire::queues::{QueueCounts, QueueInfo, QueueType};
 use laneway_client::{Client, ClientError, LaneQuery};
 use laneway_node::messages::DEFAULT_PROJECT;
 use serde::Serialize;
@@ -36,13 +36,13 @@ pub(crate) struct AnyQueue {
 
 impl AnyQueue {
     /// The message queue that is meant, or `None` if the name is to be taken as a lane queue's.
-    pub(super) async fn message_queue(&self, client: &Client) -> Result<Option<Queue>> {
+    pub(super) async fn message_queue(&self, client: &Client) -> Result<Option<QueueInfo>> {
         let handle = client.message_queue(&self.name);
         match self.kind {
             Some(Kind::Lane) => Ok(None),
-            Some(Kind::Message) => Ok(Some(handle.get().await?)),
+            Some(Kind::Message) => Ok(Some(handle.describe().await?)),
             None => {
-                let queue = match handle.get().await {
+                let queue = match handle.describe().await {
                     // Guessing could purge or delete the queue of the other kind.
                     Err(ClientError::Refused(refusal)) if refusal.status == 403 => {
                         bail!(
@@ -75,8 +75,8 @@ pub(crate) async fn reject_message_queue(client: &Client, name: &str, instead: &
 /// Stops a message queue command that names a lane queue, and says what to do.
 pub(super) async fn reject_lane_queue(client: &Client, name: &str, advice: &str) -> Result<()> {
     // The lane queue is looked up first, because reading a message queue also counts its messages.
-    if client.controls(name).await.is_ok()
-        && let Err(ClientError::Refused(refusal)) = client.message_queue(name).get().await
+    if client.lane_controls(name).await.is_ok()
+        && let Err(ClientError::Refused(refusal)) = client.message_queue(name).describe().await
         && matches!(refusal.status, 400 | 404)
     {
         bail!("{name:?} is a lane queue: {advice}");
@@ -88,10 +88,14 @@ pub(super) async fn reject_lane_queue(client: &Client, name: &str, advice: &str)
 pub(crate) async fn require_lanes(client: &Client, name: &str) -> Result<()> {
     let is_missing =
         |error: &ClientError| matches!(error, ClientError::Refused(refusal) if refusal.status == 404);
-    if !client.controls(name).await.is_err_and(|error| is_missing(&error)) {
+    if !client
+        .lane_controls(name)
+        .await
+        .is_err_and(|error| is_missing(&error))
+    {
         return Ok(());
     }
-    match client.message_queue(name).get().await {
+    match client.message_queue(name).describe().await {
         Ok(queue) if queue.kind == QueueType::Standard => bail!(
             "{name:?} is a standard queue, which has no lanes: see its messages with laneway ctl queue peek, and act on one with laneway ctl message"
         ),
@@ -101,8 +105,8 @@ pub(crate) async fn require_lanes(client: &Client, name: &str) -> Result<()> {
 }
 
 /// The message queue of this name, unless a lane queue has the name too or the caller cannot tell.
-pub(crate) async fn only_message_queue(client: &Client, name: &str) -> Result<Option<Queue>> {
-    let is_missing = match client.controls(name).await {
+pub(crate) async fn only_message_queue(client: &Client, name: &str) -> Result<Option<QueueInfo>> {
+    let is_missing = match client.lane_controls(name).await {
         // Other projects have no lane queues.
         Err(ClientError::Refused(refusal)) if refusal.status == 403 => {
             client.me().await.is_ok_and(|me| me.project != DEFAULT_PROJECT)
@@ -115,7 +119,7 @@ pub(crate) async fn only_message_queue(client: &Client, name: &str) -> Result<Op
     if !is_missing {
         return Ok(None);
     }
-    Ok(client.message_queue(name).get().await.ok())
+    Ok(client.message_queue(name).describe().await.ok())
 }
 
 /// The id of the lane that the console and `queue lanes` show by its name.
@@ -151,7 +155,7 @@ pub(super) fn if_visible<T>(result: Result<T, ClientError>) -> Result<Option<T>,
 struct AllQueues {
     #[serde(flatten)]
     lane_queues: Option<QueueList<'static>>,
-    message_queues: Vec<Queue>,
+    message_queues: Vec<QueueInfo>,
 }
 
 pub(super) async fn list(client: &Client, json: bool) -> Result<String> {
@@ -175,8 +179,8 @@ pub(super) async fn list_projects(client: &Client, json: bool) -> Result<String>
 
 async fn all_queues(client: &Client) -> Result<AllQueues> {
     let lane_queues = if_visible(client.queues().await)?;
-    let message_queues = match client.message_queues().await {
-        // A broker of version 0.1 has only lane queues.
+    let message_queues = match client.describe_message_queues().await {
+        // A key may be allowed to list only lane queues.
         result if lane_queues.is_some() => if_visible(result)?.unwrap_or_default(),
         result => result?,
     };
@@ -196,7 +200,7 @@ fn tables(all: &AllQueues) -> String {
     }
 }
 
-pub(super) fn table(queues: &[Queue]) -> String {
+pub(super) fn table(queues: &[QueueInfo]) -> String {
     let mut table = Table::new([
         "MESSAGE QUEUE",
         "TYPE",

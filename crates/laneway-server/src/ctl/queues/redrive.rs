@@ -63,7 +63,7 @@ impl RedriveRef {
     async fn find(&self, client: &Client) -> Result<Redrive> {
         let queue = client.message_queue(&self.queue);
         if let Some(id) = &self.id {
-            return Ok(queue.redrive(id).await?);
+            return Ok(queue.redrive_details(id).await?.redrive);
         }
         let newest = queue
             .redrives()

@@ -99,7 +99,9 @@ impl SendArgs {
         };
         let send = async |batch: Vec<String>| {
             let queue = client.with_request_id(&random_id()).message_queue(&self.queue);
-            queue.send_jobs(batch.into_iter().map(message).collect()).await
+            queue
+                .send_messages(batch.into_iter().map(message).collect())
+                .await
         };
         bodies.send(json, send).await
     }

@@ -7,8 +7,7 @@ use laneway_client::Client;
 use laneway_client::wire::controls::LaneControlsPatch;
 use laneway_client::wire::limits::{LEASE_EXPIRY_LIMIT_MAX, RETRY_BACKOFF_MS_MAX};
 use laneway_client::wire::queues::{
-    Backoff, DedupScope, OnExhausted, QueueDetails, QueueInfo, QueueSettings, QueueType, RedrivePolicy,
-    RetryPolicy,
+    Backoff, DedupScope, OnExhausted, QueueInfo, QueueSettings, QueueType, RedrivePolicy, RetryPolicy,
 };
 use laneway_client::wire::{Given, Int, QueueOptionsPatch};
 
@@ -249,7 +248,7 @@ pub(super) async fn show(client: &Client, queue: &QueueInfo, json: bool) -> Resu
     let dlq = match &queue.redrive {
         Some(policy) if !json => {
             // The caller may not be allowed to read the dead-letter queue.
-            let dlq = client.message_queue(&policy.dead_letter_queue).get().await;
+            let dlq = client.message_queue(&policy.dead_letter_queue).describe().await;
             let name = dlq.as_ref().map_or(&policy.dead_letter_queue, |dlq| &dlq.name);
             format!("{name}, after {} receive(s)", policy.max_receive_count)
         }
@@ -327,6 +326,5 @@ fn describe(queue: &QueueInfo, dlq: &str) -> String {
             row(&format!("priority {}", counts.priority), value);
         }
     }
-    let listed = QueueDetails::from(queue.clone()).settings;
-    format!("{}\n{table}", lookup::table(&[listed]))
+    format!("{}\n{table}", lookup::table(std::slice::from_ref(queue)))
 }

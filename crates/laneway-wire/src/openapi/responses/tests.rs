@@ -4,9 +4,7 @@ use serde_json::Map;
 use super::*;
 use crate::group_rates::{GroupRate, WithRate};
 use crate::openapi::{openapi, strict_document};
-use crate::queues::{
-    GroupSettings, Queue, QueueDetails, QueueGroup, QueueInfo, QueueRequest, QueueSettings, QueueSpec, Rate,
-};
+use crate::queues::{GroupSettings, QueueGroup, QueueInfo, QueueSettings, Rate};
 use crate::schedules::{Schedule, ScheduleSpec};
 use crate::topics::{TopicSubscription, TopicSubscriptionRequest};
 use crate::{GroupOnQueue, GroupRow, Object, controls::LaneReport, inspect::GroupReport};
@@ -27,8 +25,6 @@ const READERS: &[(&str, Read)] = &[
     ("GroupSettings", read::<GroupSettings>),
     ("LaneReport", read::<WithRate<LaneReport>>),
     ("Queue", read::<QueueInfo>),
-    ("Queue", read::<QueueDetails>),
-    ("Queue", read::<Queue>),
     ("QueueGroup", read::<QueueGroup>),
     ("Schedule", read::<Schedule>),
     ("TopicSubscription", read::<TopicSubscription>),
@@ -111,12 +107,15 @@ fn requests_refuse_unknown_fields_at_every_depth() {
     assert!(read::<GroupRate>(r#"{"rate":{"count":[]}}"#).is_err());
     let requests: [(Read, &str); 10] = [
         (read::<Object<Rate>>, r#"{"x":0}"#),
-        (read::<Object<QueueRequest>>, r#"{"retry":{"x":0}}"#),
+        (read::<Object<QueueSettings>>, r#"{"retry":{"x":0}}"#),
         (read::<Object<QueueSettings>>, r#"{"redrive":{"x":0}}"#),
         (read::<Object<QueueSettings>>, r#"{"limits":{"x":0}}"#),
         (read::<Object<QueueSettings>>, r#"{"limits":{"perKey":{"x":0}}}"#),
-        (read::<QueueSpec>, r#"{"limits":{"perKey":{"rate":{"x":0}}}}"#),
-        (read::<QueueSpec>, r#"{"limits":{"rate":{"x":0}}}"#),
+        (
+            read::<Object<QueueSettings>>,
+            r#"{"limits":{"perKey":{"rate":{"x":0}}}}"#,
+        ),
+        (read::<Object<QueueSettings>>, r#"{"limits":{"rate":{"x":0}}}"#),
         (read::<Object<TopicSubscriptionRequest>>, r#"{"retry":{"x":0}}"#),
         (read::<Object<ScheduleSpec>>, r#"{"x":0}"#),
         (read::<Object<ScheduleSpec>>, r#"{"message":{"x":0}}"#),
