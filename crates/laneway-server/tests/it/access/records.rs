@@ -12,7 +12,7 @@ const JOB_BYTES: u64 = 512 + 9;
 const MEMBER_BYTES: u64 = 768 + 9;
 
 /// Each has another `keep`, so that none is packed.
-fn send_messages(queue: &str, count: usize) -> String {
+fn send_jobs(queue: &str, count: usize) -> String {
     let messages: Vec<_> = (0..count)
         .map(|n| json!({"body": "x", "keep": 86_400 + n}))
         .collect();
@@ -45,7 +45,7 @@ async fn project(cluster: &Cluster, name: &str) -> Http {
 async fn send_job(caller: &Http, queue: &str) -> String {
     path(
         "jobs",
-        &caller.expect(201, &send_messages(queue, 1)).await["messages"][0]["jobId"],
+        &caller.expect(201, &send_jobs(queue, 1)).await["messages"][0]["jobId"],
     )
 }
 
@@ -53,7 +53,7 @@ async fn send_job(caller: &Http, queue: &str) -> String {
 async fn fill(caller: &Http) -> (u64, String) {
     let mut sent = 0;
     loop {
-        let (status, body) = caller.send(&send_messages("q", 100)).await;
+        let (status, body) = caller.send(&send_jobs("q", 100)).await;
         if status == 429 {
             return (sent, body.to_string());
         }
@@ -86,7 +86,7 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
     let shop = project(&cluster, "shop").await;
     let quota = r#"PATCH /v1/quotas/shop {"storedBytes":63000}"#;
     cluster.admin.expect(200, quota).await;
-    shop.expect(201, &send_messages("q", 100)).await;
+    shop.expect(201, &send_jobs("q", 100)).await;
     shop.expect(200, "POST /v1/queues/q/purge").await;
     used(&shop, 100 * JOB_BYTES).await;
     let workflow = path(
@@ -99,7 +99,7 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
     shop.retrying_after(429)
         .until(201, "", &start_workflow("b", 0))
         .await;
-    for request in [send_messages("q", 1), start_workflow("c", 0)] {
+    for request in [send_jobs("q", 1), start_workflow("c", 0)] {
         let refusal = shop.expect(429, &request).await.to_string();
         assert!(
             refusal.contains("storedBytes") && refusal.contains("ctl job delete"),
@@ -155,7 +155,7 @@ async fn finished_jobs_of_a_deleted_queue_are_deleted_on_a_full_node() {
     used(&shop, 0).await;
     other
         .retrying_after(429)
-        .until(201, "", &send_messages("q", 100))
+        .until(201, "", &send_jobs("q", 100))
         .await;
 }
 
