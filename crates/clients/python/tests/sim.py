@@ -14,7 +14,8 @@ from sim_broker import Broker, limit, refusal, text_of
 from test_waits import SkippingLoop
 
 import laneway
-from laneway import _exit, _transport
+from laneway import _transport
+from laneway._command import exit as _exit
 
 LEASE = 30
 OUTAGE = 40
@@ -61,7 +62,7 @@ class Simulation:
                     patch.setattr(module, "monotonic", self.loop.time)
             patch.setattr(random, "uniform", self.random.uniform)
             # Another test may have set up Django, whose threads run on the real clock.
-            patch.setattr("laneway._django.async_connections", nullcontext)
+            patch.setattr("laneway.django._connections.async_connections", nullcontext)
             patch.setattr(_transport.Transport, "request", self.request)
             if self.has_threads:
                 patch.setattr(

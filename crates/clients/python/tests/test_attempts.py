@@ -10,7 +10,7 @@ from test_job_functions import error_of
 from test_work_command import Shop, each_mode
 
 from laneway import AsyncClient, Client, JobError, api
-from laneway._job_functions import unknown_job
+from laneway._jobs.functions import unknown_job
 
 pytestmark = pytest.mark.usefixtures("short_polls")
 

@@ -235,7 +235,7 @@ waiting.kill()
 
 
 def test_a_send_and_its_result_need_no_other_thread(proxied, job, monkeypatch):
-    monkeypatch.setattr("laneway._blocking.LATE_SECONDS", WAIT)
+    monkeypatch.setattr("laneway._transport.blocking.LATE_SECONDS", WAIT)
     handle, released = job.send(), threading.Event()
     handle.cancel()
     proxied._backend()[0].loop.call_soon_threadsafe(released.wait)
@@ -254,7 +254,7 @@ def test_instrumentation_of_http_client_sees_a_request_that_skips_aiohttp(proxy,
             seen.append(url.rpartition("/")[2])
         putrequest(connection, method, url, **options)
 
-    monkeypatch.setattr("laneway._blocking.LATE_SECONDS", WAIT)
+    monkeypatch.setattr("laneway._transport.blocking.LATE_SECONDS", WAIT)
     monkeypatch.setattr(HTTPConnection, "putrequest", record)
     # A call through the loop lets it finish with the fixture's send first.
     job.send().status()

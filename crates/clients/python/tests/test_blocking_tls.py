@@ -12,7 +12,7 @@ from test_failover import Node
 PRELUDE = """
 import ssl, sys
 import laneway
-from laneway import _blocking
+from laneway._transport import blocking as _blocking
 
 url, name, ca_file = sys.argv[1:]
 _blocking.LATE_SECONDS = 60

@@ -321,7 +321,7 @@ def test_urls(monkeypatch):
 
 @pytest.mark.parametrize(("status", "remedy"), [(401, "LANEWAY_TOKEN"), (404, "HTTP port")])
 def test_a_wrong_token_or_server_is_a_configuration_error(proxy, tmp_path, monkeypatch, status, remedy):
-    monkeypatch.setattr("laneway._connections._MISROUTED_SECONDS_MAX", 0.1)
+    monkeypatch.setattr("laneway._transport.connections._MISROUTED_SECONDS_MAX", 0.1)
     proxy.respond = lambda _: (status, b"{}")
     with Site(proxy.url, tmp_path) as site, pytest.raises(ImproperlyConfigured, match=remedy):
         site.task("echo").delay(1)

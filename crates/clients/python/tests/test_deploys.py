@@ -15,7 +15,7 @@ from test_work_command import Shop, each_mode, pid_of
 from test_worker_rules import many, states
 
 import laneway
-from laneway._exit import release_together
+from laneway._command.exit import release_together
 
 pytestmark = pytest.mark.usefixtures("short_polls")
 
@@ -70,7 +70,7 @@ FAREWELL = """
 from concurrent.futures import ThreadPoolExecutor
 from jobs import *
 
-laneway._exit._EXIT_SECONDS = 30
+laneway._command.exit._EXIT_SECONDS = 30
 uploads, last = [], laneway.Client(os.environ["PROXY"]).lane_queue(queue.name + "-last")
 atexit.register(lambda: last.submit(uploads))
 

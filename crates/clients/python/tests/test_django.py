@@ -12,7 +12,7 @@ from test_work_command import Shop
 JOBS = """
 import os
 import laneway
-from laneway import _django
+from laneway.django import _connections as django_connections
 from asgiref.sync import sync_to_async
 from django.conf import settings
 
@@ -29,12 +29,12 @@ def backends():
 
 @laneway.Client().message_queue(os.environ["QUEUE"]).job(max_attempts=1)
 def query(job, idle=3600):
-    _django.IDLE_SECONDS = idle
+    django_connections.IDLE_SECONDS = idle
     return backends()
 
 @laneway.AsyncClient().message_queue(os.environ["QUEUE"] + "-async").job(name="query", max_attempts=1)
 async def query_async(job):
-    _django.IDLE_SECONDS = 3600
+    django_connections.IDLE_SECONDS = 3600
     return await sync_to_async(backends)()
 """
 
@@ -72,7 +72,7 @@ import asyncio
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from laneway import Message
-from laneway._django import fresh_connections
+from laneway.django._connections import fresh_connections
 from laneway._tasks import start_as_task
 
 database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": %d}

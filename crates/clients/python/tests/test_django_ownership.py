@@ -258,7 +258,7 @@ assert asyncio.run(async_jobs(local, session))[1] == "pg_monitorshop"
 @pytest.mark.parametrize("earlier", ["", "common"])
 def test_a_setting_changed_inside_a_transaction_is_undone(server, run, options, earlier):
     program = f"""
-from laneway import _django_pooler
+from laneway.django import _pooler
 
 def pid():
     return sql("SELECT pg_backend_pid()")
@@ -286,7 +286,7 @@ def after_a_neighbour():
     after_a_hidden_local()
 
 for change in (after_a_query, after_a_local, after_a_hidden_local, after_a_neighbour):
-    _django_pooler._changed_inside.clear()
+    _pooler._changed_inside.clear()
     first, _, found, second, _, found_again, third = jobs(pid, change, session, pid, change, session, pid)
     assert [found, found_again, session()] == ["pg_monitorshop{earlier}"] * 3, change
     # The session is replaced at most the first time, and only if the earlier value is in doubt.
@@ -410,7 +410,7 @@ assert connection.pool
 @pytest.mark.parametrize("age", [0, None])
 def test_async_jobs_have_their_own_sessions_within_the_concurrency(run, age):
     program = """
-laneway._django.IDLE_SECONDS = 3600
+laneway.django._connections.IDLE_SECONDS = 3600
 own = threading.local()
 
 async def main():
@@ -439,7 +439,7 @@ asyncio.run(main())
 
 def test_an_async_job_holds_a_thread_and_a_session_only_while_it_needs_them(run):
     program = """
-laneway._django.IDLE_SECONDS = 0
+laneway.django._connections.IDLE_SECONDS = 0
 
 async def without_query():
     assert threading.active_count() == 1
@@ -544,7 +544,7 @@ assert forked[2] == first and len({{*forked, *closed}}) == 6, (first, forked, cl
 
 def test_a_child_that_leaves_the_job_does_not_reset_its_parents_session(run):
     program = """
-from laneway._django import fresh_connections
+from laneway.django._connections import fresh_connections
 
 with fresh_connections():
     sql("SET search_path = parent")
@@ -559,7 +559,7 @@ with fresh_connections():
 def test_a_close_lets_a_job_drop_the_database_that_other_threads_have_used(server, run, name):
     program = f"""
 import psycopg
-laneway._django.IDLE_SECONDS = 3600
+laneway.django._connections.IDLE_SECONDS = 3600
 both = threading.Barrier(2)
 
 with laneway.Client(sys.argv[1]) as client:

@@ -149,7 +149,7 @@ def test_handles_and_workers_outlive_the_variable_of_their_client(url, name):
 # aiohttp reports a session that was not closed.
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_a_dropped_async_client_frees_its_connections_with_its_last_handle(url, name, monkeypatch):
-    monkeypatch.setattr("laneway._nodes._IN_USE_SECONDS", 0)
+    monkeypatch.setattr("laneway._transport.nodes._IN_USE_SECONDS", 0)
 
     async def main():
         client = laneway.AsyncClient(url)

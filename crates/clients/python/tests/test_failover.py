@@ -57,7 +57,7 @@ class Node(Proxy):
 def nodes(url, monkeypatch):
     """Clients begin with the first."""
     monkeypatch.setattr(random, "sample", lambda urls, _: list(urls))
-    monkeypatch.setattr("laneway._routing.Router.refresh_if_due", lambda _: None)
+    monkeypatch.setattr("laneway._transport.routing.Router.refresh_if_due", lambda _: None)
     with ExitStack() as stack:
         nodes = [stack.enter_context(Node(url)) for _ in range(2)]
         yield nodes
@@ -113,7 +113,7 @@ def test_a_silent_node_stalls_one_send_which_is_repeated_under_its_key(nodes, se
 
 
 def test_a_busy_producer_moves_on_to_the_next_node(nodes, patient, name, monkeypatch):
-    monkeypatch.setattr("laneway._sticky._MESSAGES_PER_NODE", 2)
+    monkeypatch.setattr("laneway._transport.sticky._MESSAGES_PER_NODE", 2)
     queue = Queue(patient, "standard", name)
     for number in range(4):
         queue.api.send(number)
@@ -296,7 +296,7 @@ def test_refusals_do_not_displace_a_lost_receive():
 
 def test_celery_does_not_reuse_a_connection_that_was_idle_for_long(nodes, site, monkeypatch):
     site.task("echo").delay(1)
-    monkeypatch.setattr("laneway._blocking.IDLE_SECONDS_MAX", 0)
+    monkeypatch.setattr("laneway._transport.blocking.IDLE_SECONDS_MAX", 0)
     before = sum(node.connections for node in nodes)
     site.task("echo").delay(2)
     assert sum(node.connections for node in nodes) > before

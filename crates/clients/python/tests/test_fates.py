@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import laneway
-from laneway._job_functions import unknown_job
+from laneway._jobs.functions import unknown_job
 from laneway._worker.attempt import Attempt
 from laneway._worker.outcomes import decide
 

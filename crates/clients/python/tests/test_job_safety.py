@@ -12,7 +12,7 @@ from test_job_functions import error_of
 from test_work_command import Shop
 
 import laneway
-from laneway._job_worker import _declared_names
+from laneway._jobs.worker import _declared_names
 
 pytestmark = pytest.mark.usefixtures("short_polls")
 
@@ -153,7 +153,7 @@ def test_bad_progress_is_dropped_in_the_test_mode(laneway_inline, name, caplog):
 
 MODULE = """
 from blocking import *
-from laneway._job_functions import unknown_job
+from laneway._jobs.functions import unknown_job
 
 @queue.job
 def verbose(job):

@@ -14,7 +14,8 @@ from conftest import WAIT, Queue, Request, wait_until
 from test_failover import AVOID, PATIENT, Node
 
 import laneway
-from laneway import _nodes, _one_address
+from laneway._transport import nodes as _nodes
+from laneway._transport import one_address as _one_address
 
 CLUSTER = "x-laneway-cluster"
 PAGES = [b"404 page not found", b'{"error": "Not Found"}', b'{"error": {"code": 404}}']
@@ -165,7 +166,7 @@ def test_sends_leave_the_frozen_first_address_of_a_name(url, proxy, name, monkey
         return [found for each in ports for found in resolve("127.0.0.1", each, *args, **options)]
 
     monkeypatch.setattr(socket, "getaddrinfo", both)
-    monkeypatch.setattr("laneway._blocking._RECONNECT_SECONDS", 600)
+    monkeypatch.setattr("laneway._transport.blocking._RECONNECT_SECONDS", 600)
     with Node(url) as second, laneway.Client(f"localhost:{proxy.server_port}", **PATIENT) as client:
         proxy.response_headers = second.response_headers = {CLUSTER: "absent-node"}
         queue = client.lane_queue(name)
@@ -232,7 +233,7 @@ def test_a_reload_is_not_taken_for_a_replaced_404(proxy, proxied, name, count, p
 
 
 def test_an_address_that_never_led_to_a_broker_ends_a_worker(proxy, proxied, name, monkeypatch):
-    monkeypatch.setattr("laneway._connections._MISROUTED_SECONDS_MAX", 0.1)
+    monkeypatch.setattr("laneway._transport.connections._MISROUTED_SECONDS_MAX", 0.1)
     proxy.respond = lambda _: (404, b"")
     with pytest.raises(laneway.NotFoundError):
         proxied.message_queue(name).work(print)

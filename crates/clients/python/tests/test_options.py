@@ -9,7 +9,7 @@ import pytest
 
 from laneway import AsyncClient, AsyncLaneQueue, AsyncWorker, Client, _command
 from laneway._async import LaneQueueSettings, MessageQueueSettings
-from laneway._job_functions import JobOptions
+from laneway._jobs.functions import JobOptions
 from laneway._kv import AsyncKv, IncrOptions, PutOptions
 from laneway._locks import AsyncLock
 from laneway._schedules import AsyncSchedule

@@ -9,7 +9,7 @@ import laneway.testing
 
 
 def test_examples_run(laneway_url, short_polls):
-    sources = "".join(path.read_text() for path in sorted(Path(laneway.__file__).parent.glob("*.py")))
+    sources = "".join(path.read_text() for path in sorted(Path(laneway.__file__).parent.rglob("*.py")))
     examples = re.findall(r"```python\n(.*?)```", sources, re.DOTALL)
     assert len(examples) >= 10
     for example in examples:

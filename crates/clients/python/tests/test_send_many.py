@@ -53,7 +53,7 @@ def test_a_group_keeps_its_order_although_a_response_is_lost(double, client, pro
 
 
 def test_invalid_jobs_fail_alone(double, client, monkeypatch):
-    monkeypatch.setattr("laneway._bulk._PAGE_JOBS_MAX", 2)
+    monkeypatch.setattr("laneway._jobs.bulk._PAGE_JOBS_MAX", 2)
 
     @double._client.use
     def refuse(item, call_next):
@@ -76,7 +76,7 @@ def test_invalid_jobs_fail_alone(double, client, monkeypatch):
 
 @pytest.mark.parametrize(("limit", "value"), [("JOBS", 3), ("BYTES", 21)])
 def test_it_reads_a_page_at_a_time_and_stops_at_a_refusal(double, proxy, monkeypatch, limit, value):
-    monkeypatch.setattr(f"laneway._bulk._PAGE_{limit}_MAX", value)
+    monkeypatch.setattr(f"laneway._jobs.bulk._PAGE_{limit}_MAX", value)
     proxy.respond = lambda request: (403, b"") if b'\\":3}' in request.body else request.forward()
     calls = ({"n": n} for n in itertools.count())
     with pytest.raises(laneway.SendManyError) as caught:

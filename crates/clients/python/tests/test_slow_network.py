@@ -14,7 +14,7 @@ from kombu.exceptions import OperationalError
 from test_failover import PATIENT, KeepAliveHandler, Node, started
 
 import laneway
-from laneway import _blocking
+from laneway._transport import blocking as _blocking
 from laneway.celery._session import Session
 
 HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"

@@ -200,8 +200,8 @@ def test_a_field_that_was_never_validated_arrives_validated(caplog, update):
 
 
 def test_an_ordinary_model_is_not_walked_field_by_field(monkeypatch):
-    monkeypatch.delattr("laneway._changes._parts")
-    monkeypatch.delattr("laneway._aliases._Reader")
+    monkeypatch.delattr("laneway._jobs.changes._parts")
+    monkeypatch.delattr("laneway._jobs.aliases._Reader")
     assert arrival(Product, product := Product(currency="eur")) == product
 
 

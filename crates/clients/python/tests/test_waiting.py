@@ -13,7 +13,7 @@ from test_waits import SkippingLoop
 from test_work_command import Shop
 
 import laneway
-from laneway._nodes import Attempt, Health, Nodes
+from laneway._transport.nodes import Attempt, Health, Nodes
 from laneway.testing import dev_broker
 
 TWO_QUEUES = """

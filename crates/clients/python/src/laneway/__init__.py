@@ -29,10 +29,11 @@ from ._errors import (
 from ._failures import Failure
 from ._follow import JobEvent
 from ._groups import AsyncGroup
-from ._job_functions import AsyncJob, AsyncJobFunction
-from ._job_log import JobLogHandler
-from ._jobs import KeyLimits, Limits, Rate
+from ._jobs.blocking import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
+from ._jobs.functions import AsyncJob, AsyncJobFunction
+from ._jobs.log import JobLogHandler
 from ._kv import AsyncKv, Entry, Written
+from ._limits import KeyLimits, Limits, Rate
 from ._locks import AsyncLock, AsyncPermit
 from ._message import FailedMessage, Message, Sent
 from ._middleware import Outgoing
@@ -40,7 +41,6 @@ from ._outbox import outbox_execute, outbox_insert
 from ._retries import Backoff
 from ._schedules import AsyncSchedule
 from ._sync import Client, LaneQueue, MessageQueue, Transaction, Worker
-from ._sync_jobs import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Group, Kv, Lock, Permit, Schedule, Timers, Topic
 from ._timers import AsyncTimers, Timer
 from ._topics import AsyncTopic

@@ -11,25 +11,15 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
 
-from . import (
-    _dead_letters,
-    _durations,
-    _handlers,
-    _job_queues,
-    _jobs,
-    _json,
-    _lookup,
-    _middleware,
-    _workflows,
-)
-from ._blocking import BlockingTransport
+from . import _dead_letters, _durations, _handlers, _json, _limits, _lookup, _middleware, _workflows
 from ._errors import LanewayError, NotFoundError
 from ._groups import AsyncGroup
-from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
-from ._job_queues import RETENTION_MAX
-from ._job_worker import JobRunner
-from ._jobs import Limits, Rate
+from ._jobs import queues as job_queues
+from ._jobs.functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
+from ._jobs.queues import RETENTION_MAX
+from ._jobs.worker import JobRunner
 from ._kv import AsyncKv
+from ._limits import Limits, Rate
 from ._locks import AsyncLock
 from ._message import FailedMessage, Sent
 from ._middleware import Middleware
@@ -52,6 +42,7 @@ from ._timers import AsyncTimers
 from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
 from ._transport import Settings, Transport, escape, new_id
+from ._transport.blocking import BlockingTransport
 from ._worker import AsyncWorker, WorkerOptions
 from ._worker.batcher import AsyncBatchHandler, Batched
 from ._worker.dispatcher import StartHandler
@@ -527,8 +518,8 @@ class AsyncLaneQueue(BaseLaneQueue):
     async def set_rate(self, group: str, rate: Rate | None) -> None:
         """Limits all workers of a consumer group together. `None` removes the limit."""
         method = "DELETE" if rate is None else "PUT"
-        await self._transport.call(method, self._rate_path(group), _jobs.encode_rate(rate))
-        _jobs.warn_of_pacing(self.name, Limits(rate))
+        await self._transport.call(method, self._rate_path(group), _limits.encode_rate(rate))
+        _limits.warn_of_pacing(self.name, Limits(rate))
 
     def _rate_path(self, group: str) -> str:
         return f"/api/v1/consumer-groups/{escape(group)}/queues/{escape(self.name)}/rate"
@@ -582,7 +573,7 @@ class AsyncMessageQueue(BaseMessageQueue):
     ) -> str:
         """Moves a waiting message to another time, and returns that in RFC 3339."""
         # The message may be delivered between two attempts.
-        path, body = f"{self._path}/messages/{escape(id)}", _jobs.due(delay, deliver_at)
+        path, body = f"{self._path}/messages/{escape(id)}", _limits.due(delay, deliver_at)
         return str((await self._transport.call("PATCH", path, body, is_idempotent=False))["deliverAt"])
 
     async def work(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> None:
@@ -751,7 +742,7 @@ class AsyncMessageQueue(BaseMessageQueue):
             body["tags"] = dict(settings["tags"])
         limits = settings.get("limits")
         if "limits" in settings:
-            body["limits"] = None if limits is None else _jobs.encode_limits(limits)
+            body["limits"] = None if limits is None else _limits.encode_limits(limits)
         if "on_exhausted" in settings:
             body["onExhausted"] = settings["on_exhausted"]
         if "dead_letter_on_expiry" in settings:
@@ -788,7 +779,7 @@ class AsyncMessageQueue(BaseMessageQueue):
             # The broker checks these settings as those of a new queue first.
             body["redrive"] = existing["redrive"]
         if settings.get("job_defaults", has_jobs) and not existing:
-            is_created = await _job_queues.create(self, fifo, body)
+            is_created = await job_queues.create(self, fifo, body)
         else:
             is_created = await self._create_or_match(fifo, body)
         if body and not is_created:
@@ -796,10 +787,10 @@ class AsyncMessageQueue(BaseMessageQueue):
                 await self._transport.call("PATCH", self._path, body)
             except LanewayError as error:
                 # A key that may only create queues can still repeat a call that got the defaults.
-                if error.status != 403 or not await _job_queues.matches(self, fifo, body):
+                if error.status != 403 or not await job_queues.matches(self, fifo, body):
                     raise
         if limits:
-            _jobs.warn_of_pacing(self.name, limits)
+            _limits.warn_of_pacing(self.name, limits)
 
     async def _create_for_jobs(self, retries: bool = True) -> Mapping[str, Any] | None:
         """Creates the queue with the defaults for jobs, unless it exists. Returns its `info`, if allowed."""
@@ -813,7 +804,7 @@ class AsyncMessageQueue(BaseMessageQueue):
                 return None
             if error.status != 404:
                 raise
-        await _job_queues.create(self, False, await _job_queues.create_dead_letter_queue(self, False))
+        await job_queues.create(self, False, await job_queues.create_dead_letter_queue(self, False))
         return await self.info()
 
     async def _create_or_match(self, fifo: bool, settings: wire.QueueRequest) -> bool:

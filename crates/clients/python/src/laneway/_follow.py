@@ -15,8 +15,8 @@ from yarl import URL
 
 from . import _json
 from ._errors import LanewayError, UnavailableError
-from ._nodes import Node
 from ._transport import Response, Retries, Transport, error_of
+from ._transport.nodes import Node
 
 # The broker sends a comment every five seconds.
 _SILENCE_SECONDS_MAX = 15

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from . import _durations, _jobs, _json
-from ._jobs import Limits, Rate
+from . import _durations, _json, _limits
+from ._limits import Limits, Rate
 from ._transport import Transport, new_id
 
 
@@ -30,9 +30,9 @@ class AsyncGroup:
 
     async def limit(self, *, max_in_flight: int | None = None, rate: Rate | None = None) -> None:
         """Gives this group a limit in place of the queue's `per_key`. With neither, that applies again."""
-        body = _json.given(groupId=self._name, maxInFlight=max_in_flight, rate=_jobs.encode_rate(rate))
+        body = _json.given(groupId=self._name, maxInFlight=max_in_flight, rate=_limits.encode_rate(rate))
         await self._transport.call("POST", f"{self._path}/limit", body)
-        _jobs.warn_of_pacing(self._queue, Limits(rate))
+        _limits.warn_of_pacing(self._queue, Limits(rate))
 
     async def purge_waiting(self) -> int:
         """Deletes this group's messages that wait for a worker, and returns how many.

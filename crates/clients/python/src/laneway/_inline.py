@@ -19,17 +19,18 @@ from time import monotonic
 from typing import Any, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
-from . import _django, _follow, _handlers
+from . import _follow, _handlers
 from ._errors import InvalidRequestError, LanewayError, NotFoundError
 from ._inline_jobs import UNFINISHED, Job, SentMessage, Step, Workflow, now
-from ._job_functions import Declared
-from ._job_queues import JOB_ATTEMPTS
+from ._jobs.blocking import run_coroutine
+from ._jobs.functions import Declared
+from ._jobs.queues import JOB_ATTEMPTS
+from ._jobs.registry import registered_jobs
 from ._message import Message
-from ._registry import registered_jobs
-from ._sync_jobs import run_coroutine
 from ._transport import Settings, StandIn, Transport
 from ._worker.batcher import Batched
 from ._worker.outcomes import conclude
+from .django import _connections as django_connections
 
 # A job that sends itself again and again would never end without its delay.
 _ATTEMPTS_MAX = 10_000
@@ -357,7 +358,7 @@ class InMemoryBroker:
             for job, function, message in attempts:
                 handle: Callable[[], Any] = partial(function._handle, message, partial(_keep_report, job))
                 with self._attempt(job, message):
-                    await (handle() if function._is_async else _django.in_test_thread(handle))
+                    await (handle() if function._is_async else django_connections.in_test_thread(handle))
 
     @contextmanager
     def _running(self, is_waiting: bool) -> Iterator[Iterator[tuple[Job, _Runnable, Message]]]:

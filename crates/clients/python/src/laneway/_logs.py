@@ -7,7 +7,7 @@ import re
 import sys
 from typing import Any
 
-from ._job_log import JobLogHandler, capture_logs
+from ._jobs.log import JobLogHandler, capture_logs
 from ._message import Message
 
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")

@@ -19,13 +19,13 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from . import _errors
-from ._blocking import BlockingTransport
 from ._errors import InvalidRequestError, LanewayError, UnavailableError
 from ._message import Sent
-from ._nodes import Node
-from ._routing import Router
-from ._sticky import Sticky, send_headers
 from ._transport import Retries, Transport, closed, escape
+from ._transport.blocking import BlockingTransport
+from ._transport.nodes import Node
+from ._transport.routing import Router
+from ._transport.sticky import Sticky, send_headers
 
 if TYPE_CHECKING:
     from . import _wire as wire

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 from uuid import UUID
 
-from . import _durations, _jobs, _json, _retries, _tracing
+from . import _durations, _json, _limits, _retries, _tracing
 from ._retries import Backoff
 from ._transport import new_id
 
@@ -81,7 +81,7 @@ def push_item(queue: str, data: object, options: LaneSendOptions) -> wire.PushIt
 
 def message_item(data: object, options: MessageSendOptions) -> wire.SendMessage:
     check_names(options, MessageSendOptions)
-    due = _jobs.due(options.get("delay"), options.get("deliver_at"))
+    due = _limits.due(options.get("delay"), options.get("deliver_at"))
     item: wire.SendMessage = {"body": _json.dumps(data)}
     if (group := _text("group", options.get("group"))) is not None:
         item["groupId"] = group

@@ -22,9 +22,10 @@ from ._async import (
 )
 from ._closer import Closer
 from ._errors import LanewayError
-from ._job_functions import Declared, JobOptions, RetryOptions
-from ._job_worker import JobRunner
-from ._jobs import Rate
+from ._jobs.blocking import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
+from ._jobs.functions import Declared, JobOptions, RetryOptions
+from ._jobs.worker import JobRunner
+from ._limits import Rate
 from ._message import FailedMessage, Sent
 from ._middleware import Middleware
 from ._producer import LaneProducer, MessageProducer, Producer
@@ -41,7 +42,6 @@ from ._send import (
     message_item,
 )
 from ._signals import stop_on_signals
-from ._sync_jobs import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Group, Kv, Lock, Schedule, Timers, Topic
 from ._threads import (
     Handler,
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from . import _views as views
-    from ._sync_jobs import CoroutineJobFunction
+    from ._jobs.blocking import CoroutineJobFunction
 
 T = TypeVar("T")
 P = ParamSpec("P")

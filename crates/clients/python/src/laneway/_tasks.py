@@ -7,12 +7,13 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable
 
-from . import _django, _tracing
+from . import _tracing
 from ._message import Message
 from ._signals import is_from_signal_handler
 from ._worker.dispatcher import StartHandler
 from ._worker.outcomes import check_handler, check_result
 from ._worker.stalls import pacer
+from .django import _connections as django_connections
 
 AsyncHandler = Callable[[Message], Awaitable[object] | None]
 
@@ -23,7 +24,7 @@ def start_as_task(handler: AsyncHandler) -> StartHandler:
     async def handle(message: Message) -> None:
         pid = os.getpid()
         try:
-            async with _django.async_connections():
+            async with django_connections.async_connections():
                 with _tracing.processing(message):
                     result = handler(message)
                     check_result(await result if inspect.isawaitable(result) else result)

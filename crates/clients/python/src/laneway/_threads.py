@@ -17,12 +17,13 @@ from concurrent.futures import CancelledError
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from . import _django, _memory, _tracing, _uwsgi
+from . import _memory, _tracing, _uwsgi
 from ._greenlets import own_running_loop
 from ._message import Message
 from ._transport import closed
 from ._worker.batcher import Batched
 from ._worker.outcomes import check_handler, check_result
+from .django import _connections as django_connections
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
@@ -195,7 +196,7 @@ def run_async_job(message: Message, job: Callable[[], Awaitable[T]]) -> T:
     async def run() -> T | None:
         watcher = asyncio.create_task(cancel_if_lost(asyncio.current_task()))
         try:
-            async with _django.async_connections():
+            async with django_connections.async_connections():
                 return await job()
         except BaseException as error:
             # `SystemExit` would end the loop.
@@ -265,7 +266,7 @@ class HandlerPool:
                 has_failed |= self._run(*job)
         # For the next thread.
         self.close()
-        _django.close_idle_connections()
+        django_connections.close_idle_connections()
 
     def _wait(self, has_failed: bool) -> bool:
         if has_failed:
@@ -273,9 +274,9 @@ class HandlerPool:
                 return self._wakes.get(timeout=_FAILURE_TRIM_SECONDS)
             _memory.trim_thread()
         try:
-            return self._wakes.get(timeout=_django.IDLE_SECONDS)
+            return self._wakes.get(timeout=django_connections.IDLE_SECONDS)
         except queue.Empty:
-            _django.close_idle_connections()
+            django_connections.close_idle_connections()
         _memory.trim_thread()
         return self._wakes.get()
 
@@ -304,7 +305,7 @@ class HandlerPool:
 
     def _handle(self, message: Message) -> BaseException | None:
         try:
-            with _tracing.processing(message), _django.fresh_connections():
+            with _tracing.processing(message), django_connections.fresh_connections():
                 result = self._handler(message)
                 check_result(result)
             # Acknowledging it would lose a message whose work never ran.

@@ -23,18 +23,18 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, cast
 
 from . import _durations, _json, _middleware, _tracing
-from ._blocking import BlockingTransport
 from ._errors import JobError, LanewayError, NotFoundError, UnavailableError, is_missing_queue
 from ._follow import JobEvent, follow
 from ._message import Sent
 from ._pickles import with_default_fields
 from ._send import MessageSendOptions, check_names, encode_message, message_item
 from ._transport import Transport, backoff, escape, in_halves, new_id
+from ._transport.blocking import BlockingTransport
 
 if TYPE_CHECKING:
     from . import _views as views
     from ._async import AsyncClient
-    from ._job_functions import Declared
+    from ._jobs.functions import Declared
 
 T = TypeVar("T")
 R = TypeVar("R", covariant=True)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from .. import _wire as wire
-    from .._job_log import DeliveryLog
+    from .._jobs.log import DeliveryLog
     from .._message import Message, OnTimeout
 
 

@@ -25,8 +25,8 @@ from .. import _tracing
 from .._errors import LanewayError, NotFoundError, TransactionError, is_disk_full, of_detail
 from .._kv import Entry
 from .._producer import Buffer, MessageProducer
-from .._sticky import Sticky, send_headers
 from .._transport import backoff, escape
+from .._transport.sticky import Sticky, send_headers
 from ._session import (
     DAY,
     Operation,

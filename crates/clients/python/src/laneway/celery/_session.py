@@ -21,12 +21,12 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import OperationalError
 from xxhash import xxh3_64_hexdigest
 
-from .._blocking import BlockingTransport
 from .._errors import AuthError, LanewayError, UnavailableError
 from .._kv import AsyncKv
-from .._nodes import Health, Node
 from .._threads import LoopThread
 from .._transport import Settings, in_halves, new_id
+from .._transport.blocking import BlockingTransport
+from .._transport.nodes import Health, Node
 from . import _urls
 
 T = TypeVar("T")

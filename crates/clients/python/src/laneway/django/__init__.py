@@ -7,20 +7,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from . import _settings
-
 __all__ = ["client", "job", "queue"]
 
 if TYPE_CHECKING:
+    from . import _settings
+
     client = _settings.client()
     queue = client.message_queue("")
     job = queue.job
 else:
 
     def __getattr__(name: str) -> object:
-        # A settings module may import this package, so the settings are read only now.
+        # `import laneway` loads this package, also without Django or from a settings module.
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from . import _settings
+
         client = _settings.client()
         queue = client.message_queue(_settings.read()["QUEUE"])
         return {"client": client, "queue": queue, "job": queue.job}[name]

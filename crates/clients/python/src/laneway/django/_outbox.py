@@ -9,8 +9,8 @@ from typing import Any
 
 from django.db import NotSupportedError, ProgrammingError, connections, transaction
 
+from .._jobs.blocking import JobFunction
 from .._outbox import outbox_insert
-from .._sync_jobs import JobFunction
 from .._transport import Transport
 from .._workflows import JobCall
 from . import _settings

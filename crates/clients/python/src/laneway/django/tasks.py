@@ -24,11 +24,11 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 
-from .._arguments import check_storable
 from .._errors import DeadLetter, InvalidRequestError, LanewayError, NotFoundError, Postpone, Sleep
 from .._failures import format_error
-from .._job_functions import OTHER_TASKS, unknown_job
-from .._sync_jobs import Job, JobFunction
+from .._jobs.arguments import check_storable
+from .._jobs.blocking import Job, JobFunction
+from .._jobs.functions import OTHER_TASKS, unknown_job
 from .._workflows import KEEP_DEFAULT
 from . import _outbox, _settings, _task_modules
 

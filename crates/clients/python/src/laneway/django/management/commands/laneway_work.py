@@ -4,8 +4,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
-from .... import _command
-from ...._discovery import DJANGO_MODULES
+from ...._command import main as command
+from ...._command.discovery import DJANGO_MODULES
 
 
 class Command(BaseCommand):
@@ -15,10 +15,10 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("modules", nargs="*", metavar="MODULE", help="further modules with jobs")
-        _command.add_flags(parser)
+        command.add_flags(parser)
 
     def handle(self, *, modules: list[str], **options: Any) -> None:
         args = Namespace(modules=[DJANGO_MODULES, *modules], **options)
         # After `call_command`, the process may live on.
-        if status := _command.run(args, exits=self._called_from_command_line):
+        if status := command.run(args, exits=self._called_from_command_line):
             sys.exit(status)

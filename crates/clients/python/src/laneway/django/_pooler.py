@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from ._django_postgres import close_kept, execute, is_direct, reset_if_pooled
+from ._postgres import close_kept, execute, is_direct, reset_if_pooled
 
 _BLANKS = r"(?:\s|--.*\n|/\*(?:[^*]|\*(?!/))*\*/)*"
 _FLAT = r"'[^']*'|[^'()]"

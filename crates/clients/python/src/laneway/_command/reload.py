@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Sequence
 
-from ._signals import stop_on_signals
+from .._signals import stop_on_signals
 
 _POLL_SECONDS = 0.3
 _SKIPPED = {"__pycache__", "node_modules", "site-packages"}

@@ -12,18 +12,18 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from . import _django_postgres
-from ._django_pooler import SettingsGuard
-from ._django_threads import Calls, HandlerThread
+from . import _postgres
+from ._pooler import SettingsGuard
+from ._threads import Calls, HandlerThread
 
 if TYPE_CHECKING:
-    from ._sync_jobs import JobFunction
-    from ._workflows import JobCall
+    from .._jobs.blocking import JobFunction
+    from .._workflows import JobCall
 
 _log = logging.getLogger("laneway")
 
 T = TypeVar("T")
-_Drivers = dict[str, _django_postgres.ReusingDriver | None]
+_Drivers = dict[str, _postgres.ReusingDriver | None]
 
 # How long a handler's thread or process keeps its connections without work, if `CONN_MAX_AGE` is 0.
 IDLE_SECONDS = 5.0
@@ -169,7 +169,7 @@ def _serve_handler(calls: Calls) -> None:
 
 
 def _end_handler() -> None:
-    _for_each_connection(_close_if_too_old, _django_postgres.close)
+    _for_each_connection(_close_if_too_old, _postgres.close)
     # What is still open is in a transaction that the handler has left unfinished.
     for connection in _connections():
         if connection.connection is not None:
@@ -258,7 +258,7 @@ def send_atomic(job: JobFunction[..., Any], call: JobCall) -> object:
         raise RuntimeError(
             "send_atomic needs Django; without it, run the SQL of outbox_insert(job.call(...))"
         )
-    from .django._outbox import send
+    from ._outbox import send
 
     return send(job, call)
 
@@ -284,7 +284,7 @@ def _install_drivers(spare: _Drivers | None = None) -> None:
             SettingsGuard(each)
             # An engine with its own `_close` may have a pool to return the session to.
             if each._close.__module__.startswith("django."):
-                driver = (spare or {}).get(alias) or _django_postgres.ReusingDriver(each.Database, alias)
+                driver = (spare or {}).get(alias) or _postgres.ReusingDriver(each.Database, alias)
                 each.Database = _thread.drivers[alias] = driver
 
 
@@ -318,13 +318,13 @@ def _close_if_obsolete(connection: Any) -> None:
 
 
 def _close_if_too_old(connection: Any) -> None:
-    if connection.settings_dict["CONN_MAX_AGE"] and not _django_postgres.is_pooled(connection):
+    if connection.settings_dict["CONN_MAX_AGE"] and not _postgres.is_pooled(connection):
         _close_if_obsolete(connection)
 
 
 def _close_unless_persistent(connection: Any) -> None:
-    if connection.settings_dict["CONN_MAX_AGE"] == 0 or _django_postgres.is_pooled(connection):
-        _django_postgres.close(connection)
+    if connection.settings_dict["CONN_MAX_AGE"] == 0 or _postgres.is_pooled(connection):
+        _postgres.close(connection)
 
 
 def _close_if_broken(connection: Any) -> None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from . import _json
-from ._errors import InvalidRequestError, LanewayError, NotFoundError, SendManyError
-from ._send import encode_message
-from ._workflows import JobCall, with_queues
+from .. import _json
+from .._errors import InvalidRequestError, LanewayError, NotFoundError, SendManyError
+from .._send import encode_message
+from .._workflows import JobCall, with_queues
 
 if TYPE_CHECKING:
-    from ._async import AsyncClient
-    from ._job_functions import Declared
+    from .._async import AsyncClient
+    from .functions import Declared
 
 Calls = Iterable[Mapping[str, Any] | JobCall]
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 import aiohttp
 
-from ._connections import AVOID_HEADER
+from .connections import AVOID_HEADER
 
 WANT_HEARTBEATS = {"x-laneway-heartbeat": "1"}
 

@@ -12,8 +12,8 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 
-from ._threads import run_exit_functions
-from ._worker import AsyncWorker
+from .._threads import run_exit_functions
+from .._worker import AsyncWorker
 
 # The time that the interpreter gets to reach its exit handlers by itself.
 _EXIT_SECONDS = 1.0

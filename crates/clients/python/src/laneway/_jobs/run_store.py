@@ -12,11 +12,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, NamedTuple
 
-from . import _errors, _json
-from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone
-from ._message import Message
-from ._transport import Transport, backoff, escape, in_halves
-from ._worker.source import is_undecided
+from .. import _errors, _json
+from .._errors import DeadLetter, JobCancelled, LanewayError, Postpone
+from .._message import Message
+from .._transport import Transport, backoff, escape, in_halves
+from .._worker.source import is_undecided
 
 _log = logging.getLogger("laneway.jobs")
 

@@ -11,22 +11,24 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from . import _django, _memos, _middleware, _workflows
-from ._bulk import Bulk, Calls
-from ._errors import NotFoundError
-from ._follow import JobEvent
-from ._job_functions import BaseJob, Declared, Report, step_jobs
-from ._message import Message, Sent
-from ._producer import MessageProducer
-from ._send import encode_message
-from ._threads import run_async_job
-from ._transport import Transport, run_test_jobs
-from ._workflows import JobCall, JobState, Plan, WorkflowOptions
+from .. import _middleware, _workflows
+from .._errors import NotFoundError
+from .._follow import JobEvent
+from .._message import Message, Sent
+from .._producer import MessageProducer
+from .._send import encode_message
+from .._threads import run_async_job
+from .._transport import Transport, run_test_jobs
+from .._workflows import JobCall, JobState, Plan, WorkflowOptions
+from ..django import _connections as django_connections
+from . import memos
+from .bulk import Bulk, Calls
+from .functions import BaseJob, Declared, Report, step_jobs
 
 if TYPE_CHECKING:
-    from . import _views as views
-    from ._async import AsyncClient
-    from ._sync import Client
+    from .. import _views as views
+    from .._async import AsyncClient
+    from .._sync import Client
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
@@ -193,7 +195,7 @@ class Job(BaseJob["Client"]):
         key once. If `function` is async, await the result.
         """
         run = self._open_run()
-        memo = run.memo_async if _memos.is_async(function) else run.memo
+        memo = run.memo_async if memos.is_async(function) else run.memo
         return cast(T, memo(key, function, partial(function, *args, **kwargs)))
 
     def emit(self, value: object) -> None:
@@ -211,7 +213,7 @@ class Job(BaseJob["Client"]):
 
 def run_coroutine(message: Message, job: Callable[[], Awaitable[T]]) -> T:
     if Transport.stand_in and Transport.stand_in.is_in_memory:
-        return _django.with_test_connections(lambda each: run_async_job(message, each), job)
+        return django_connections.with_test_connections(lambda each: run_async_job(message, each), job)
     return run_async_job(message, job)
 
 
@@ -249,7 +251,7 @@ class JobFunction(Declared[P], Generic[P, R]):
 
         With a `unique_key` or `dedup_id` there is no handle, and it returns `None`.
         """
-        return cast("JobHandle[R]", _django.send_atomic(self, self.call(*args, **kwargs)))
+        return cast("JobHandle[R]", django_connections.send_atomic(self, self.call(*args, **kwargs)))
 
     def _send(self, call: JobCall) -> JobHandle[R]:
         def send(attributes: Mapping[str, str] | None) -> JobHandle[R]:

@@ -7,13 +7,13 @@ import logging
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from ._errors import LanewayError, NotFoundError
-from ._job_functions import Declared
-from ._schedules import AsyncSchedule
-from ._workflows import KEEP_DEFAULT
+from .._errors import LanewayError, NotFoundError
+from .._schedules import AsyncSchedule
+from .._workflows import KEEP_DEFAULT
+from .functions import Declared
 
 if TYPE_CHECKING:
-    from ._async import AsyncClient
+    from .._async import AsyncClient
 
 _log = logging.getLogger("laneway.jobs")
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from . import _aliases
+from . import aliases
 
 # msgspec writes `[...]` for the keys of a dict.
 _PATH = re.compile(r" - at (`key` in )?`\$[^`]*`$")
@@ -45,7 +45,7 @@ def describe(error: Exception, kind: Any) -> str:
 
 def describe_model(errors: list[Mapping[str, Any]], model: Any) -> str:
     """`errors` are pydantic's."""
-    names = _aliases.field_names(model)
+    names = aliases.field_names(model)
     problems = [
         f"{model.__name__}{''.join(_step(part, names) for part in each['loc'])}: {_reason(each)}"
         for each in errors[:_ERRORS_MAX]

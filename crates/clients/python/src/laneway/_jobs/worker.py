@@ -16,24 +16,26 @@ from urllib.parse import parse_qsl, quote_plus, urlencode
 
 import msgspec
 
-from . import _job_queues, _job_schedules, _logs
-from ._errors import LanewayError, Postpone
-from ._job_functions import OTHER_TASKS, Declared, function_for
-from ._job_log import DeliveryLog
-from ._message import Message
-from ._starts import Starts
-from ._tasks import start_as_task
-from ._threads import HandlerPool
-from ._transport import escape, in_halves
-from ._worker import RELEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
-from ._worker.dispatcher import StartHandler
-from ._worker.message_source import MessageSource
-from ._worker.outcomes import Failed
-from ._worker.source import Rejections, Settlement, Verb, is_undecided
+from .. import _logs
+from .._errors import LanewayError, Postpone
+from .._message import Message
+from .._tasks import start_as_task
+from .._threads import HandlerPool
+from .._transport import escape, in_halves
+from .._worker import RELEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
+from .._worker.dispatcher import StartHandler
+from .._worker.message_source import MessageSource
+from .._worker.outcomes import Failed
+from .._worker.source import Rejections, Settlement, Verb, is_undecided
+from . import queues as job_queues
+from . import schedules as job_schedules
+from .functions import OTHER_TASKS, Declared, function_for
+from .log import DeliveryLog
+from .starts import Starts
 
 if TYPE_CHECKING:
-    from . import _wire as wire
-    from ._async import AsyncClient
+    from .. import _wire as wire
+    from .._async import AsyncClient
 
 _log = logging.getLogger("laneway.jobs")
 
@@ -177,15 +179,15 @@ class JobSource(MessageSource):
     async def _read_queue(self) -> Mapping[str, Any] | None:
         if info := await self._client.message_queue(self.queue)._create_for_jobs(retries=False):
             self.attempts_max = info["redrive"]["maxReceiveCount"] if info["redrive"] else 0
-            self.limits_in_flight = _job_queues.limits_in_flight(info)
+            self.limits_in_flight = job_queues.limits_in_flight(info)
         return info
 
     async def _prepare(self) -> None:
         info = await self._read_queue()
         for job in self._jobs.values():
             if job._is_scheduled:
-                await _job_schedules.put(self._client, job)
-        await _job_schedules.review(self._client, self.queue, self._jobs, self.prunes_schedules)
+                await job_schedules.put(self._client, job)
+        await job_schedules.review(self._client, self.queue, self._jobs, self.prunes_schedules)
         if info and not info["redrive"]:
             _log.warning(
                 "the queue %r has no dead-letter queue, so failing jobs keep retrying unless they were sent "

@@ -13,27 +13,28 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast, overload
 
-from . import _durations, _middleware, _registry, _retries, _workflows
-from ._arguments import Signature, encode_progress
-from ._bulk import Bulk, Calls
-from ._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
-from ._job_log import new_line, running_log
-from ._memos import MemoryStore, Run
-from ._message import Message, OnTimeout, Sent
-from ._retries import Backoff
-from ._run_store import RunStore
-from ._send import MessageSendOptions, check_names
-from ._transport import Transport, before_call
-from ._worker import check_on_timeout
-from ._worker.outcomes import Failed, UnknownJob, check_handler, check_result
-from ._workflows import AsyncJobHandle, JobCall
+from .. import _durations, _middleware, _retries, _workflows
+from .._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
+from .._message import Message, OnTimeout, Sent
+from .._retries import Backoff
+from .._send import MessageSendOptions, check_names
+from .._transport import Transport, before_call
+from .._worker import check_on_timeout
+from .._worker.outcomes import Failed, UnknownJob, check_handler, check_result
+from .._workflows import AsyncJobHandle, JobCall
+from . import registry
+from .arguments import Signature, encode_progress
+from .bulk import Bulk, Calls
+from .log import new_line, running_log
+from .memos import MemoryStore, Run
+from .run_store import RunStore
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-    from . import _wire as wire
-    from ._async import AsyncClient
-    from ._sync import Client
+    from .. import _wire as wire
+    from .._async import AsyncClient
+    from .._sync import Client
 
 _log = logging.getLogger("laneway.jobs")
 
@@ -364,7 +365,7 @@ class Declared(Generic[P]):
         if not self._has_handler:
             self._client._foreign_jobs.add((self.queue, self.name))
         elif self._siblings.setdefault(self.name, self) is self:
-            _registry.register(self)
+            registry.register(self)
         else:
             raise ValueError(f"the queue {self.queue!r} already has a job named {self.name!r}")
         return self

@@ -12,21 +12,18 @@ import sys
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 
-from . import _exit, _handlers, _reload
-from ._async import AsyncClient
-from ._discovery import UsageError, find_jobs
-from ._errors import LanewayError
-from ._handlers import DeclaredHandler
-from ._health import Health
-from ._job_functions import Declared
-from ._job_worker import JobRunner
-from ._logs import set_up_logging
-from ._memory import enable_trimming, trim_when_idle
-from ._processes import ProcessOptions, ProcessRunner
-from ._registry import registered_jobs
-from ._signals import stop_on_signals
-from ._transport import Settings
-from ._worker import (
+from .. import _handlers
+from .._async import AsyncClient
+from .._errors import LanewayError
+from .._handlers import DeclaredHandler
+from .._jobs.functions import Declared
+from .._jobs.registry import registered_jobs
+from .._jobs.worker import JobRunner
+from .._logs import set_up_logging
+from .._memory import enable_trimming, trim_when_idle
+from .._signals import stop_on_signals
+from .._transport import Settings
+from .._worker import (
     CANCEL_SECONDS_DEFAULT,
     LEASE_SECONDS_MAX,
     SHORT_POLL_SECONDS,
@@ -34,7 +31,12 @@ from ._worker import (
     WorkerOptions,
     are_empty,
 )
-from ._worker.batcher import NO_JOBS, Batched
+from .._worker.batcher import NO_JOBS, Batched
+from . import exit as _exit
+from . import reload
+from .discovery import UsageError, find_jobs
+from .health import Health
+from .processes import ProcessOptions, ProcessRunner
 
 _log = logging.getLogger("laneway")
 
@@ -299,7 +301,7 @@ def run(args: argparse.Namespace, exits: bool = True) -> int:
     try:
         _check(args)
         if args.reload:
-            return _reload.run(_without_reload(args))
+            return reload.run(_without_reload(args))
         if exits:
             enable_trimming()
         health = Health(args.lease)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import importlib
 from collections.abc import Sequence
 
-from . import _handlers
-from ._async import AsyncMessageQueue
-from ._job_functions import Declared
-from ._registry import registered_jobs
-from ._sync import MessageQueue
+from .. import _handlers
+from .._async import AsyncMessageQueue
+from .._jobs.functions import Declared
+from .._jobs.registry import registered_jobs
+from .._sync import MessageQueue
 
 DJANGO_MODULES = "laneway.django._modules"
 

@@ -22,10 +22,11 @@ from urllib.parse import quote, unquote
 import aiohttp
 from yarl import URL
 
-from . import _durations, _errors, _heartbeats, _json, _tracing
-from ._connections import AVOID_HEADER, CLUSTER_HEADER, WHILE_CONNECTING, Pool, Pools, Trust
-from ._errors import LanewayError, NotFoundError, UnavailableError
-from ._nodes import Attempt, Health, Node, Nodes, health_of
+from .. import _durations, _errors, _json, _tracing
+from .._errors import LanewayError, NotFoundError, UnavailableError
+from . import heartbeats
+from .connections import AVOID_HEADER, CLUSTER_HEADER, WHILE_CONNECTING, Pool, Pools, Trust
+from .nodes import Attempt, Health, Node, Nodes, health_of
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -329,7 +330,7 @@ class Transport:
         self.nodes.begin(attempt, asyncio.get_running_loop())
         try:
             if wait:
-                headers = {**(headers or {}), **_heartbeats.WANT_HEARTBEATS}
+                headers = {**(headers or {}), **heartbeats.WANT_HEARTBEATS}
             send = partial(_round_trip, pool, node, on_heartbeat=attempt.on_heartbeat if wait else None)
             response = await send(method, path, body, headers)
             is_final = is_optional
@@ -567,7 +568,7 @@ async def _round_trip(
             allow_redirects=False,
         ) as response:
             if on_heartbeat:
-                return Response(*await _heartbeats.read(response, on_heartbeat))
+                return Response(*await heartbeats.read(response, on_heartbeat))
             return Response(response.status, response.headers, await response.read())
 
 

@@ -15,9 +15,10 @@ from typing import Any, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from . import _aliases, _changes, _json, _validation
-from ._errors import DeadLetter
-from ._validation import Mismatch
+from .. import _json
+from .._errors import DeadLetter
+from . import aliases, changes, validation
+from .validation import Mismatch
 
 _log = logging.getLogger("laneway")
 
@@ -55,18 +56,18 @@ def _custom(kind: Any, value: object) -> object:
     if not hasattr(kind, "model_validate_json"):
         raise Mismatch(f"{kind!r} cannot be read from JSON")
     try:
-        return kind.model_validate_json(_dumps(_aliases.readable(kind, value)))
+        return kind.model_validate_json(_dumps(aliases.readable(kind, value)))
     except ValueError as error:
         if not hasattr(error, "errors"):
             raise
-        raise Mismatch(_validation.describe_model(error.errors(), kind)) from None
+        raise Mismatch(validation.describe_model(error.errors(), kind)) from None
 
 
 def _convert(value: object, kind: Any) -> Any:
     try:
         return value if kind is Any else msgspec.convert(value, kind, dec_hook=_custom, str_keys=True)
     except msgspec.ValidationError as error:
-        raise Mismatch(_validation.describe(error, kind)) from None
+        raise Mismatch(validation.describe(error, kind)) from None
 
 
 def _arrives_as_it_is(value: object, kind: object) -> bool:
@@ -161,7 +162,7 @@ def _warn_once(text: str) -> None:
 def _describe_change(what: str, sent: object, arrived: object) -> str | None:
     """For a result or progress. The handler has done its work by then, so a change must not fail the job."""
     try:
-        return _changes.compare(what, sent, arrived)
+        return changes.compare(what, sent, arrived)
     except ValueError as error:
         return str(error)
 
@@ -231,7 +232,7 @@ class Signature:
             values: dict[str, Any] = json.loads(_dumps(given).encode())
             for name, arrived in self._check(values).items():
                 parameter = name if name in self.types else self._others
-                if change := _changes.compare(parameter, given[name], arrived):
+                if change := changes.compare(parameter, given[name], arrived):
                     _reject_bytes_for_text(parameter, given[name], self.types[parameter])
                     self._report_once(parameter, change)
         except (TypeError, ValueError) as error:

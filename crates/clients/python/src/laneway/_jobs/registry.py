@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ._job_functions import Declared
+    from .functions import Declared
 
 # Weak, because a job keeps its client open, and a program may make a client for each request.
 _jobs: weakref.WeakValueDictionary[int, Declared[...]] = weakref.WeakValueDictionary()

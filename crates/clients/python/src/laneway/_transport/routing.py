@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
-from ._errors import LanewayError
-from ._nodes import Node
-from ._transport import Transport, escape
+from .._errors import LanewayError
+from . import Transport, escape
+from .nodes import Node
 
 if TYPE_CHECKING:
-    from . import _wire as wire
+    from .. import _wire as wire
 
 _log = logging.getLogger("laneway")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from ._errors import LanewayError
-from ._retries import JOB_RETRY
+from .._errors import LanewayError
+from .._retries import JOB_RETRY
 
 if TYPE_CHECKING:
-    from . import _wire as wire
-    from ._async import AsyncMessageQueue
+    from .. import _wire as wire
+    from .._async import AsyncMessageQueue
 
 # The broker's limit.
 RETENTION_MAX = 14 * 24 * 3600

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from time import monotonic
 
-from ._nodes import Node, Nodes
-from ._transport import new_id
+from . import new_id
+from .nodes import Node, Nodes
 
 _PREFIX_SECONDS = 10.0
 # A prefix in use ends this soon unless a response renews it, so that new sends leave a silent partition.

@@ -12,12 +12,12 @@ from contextvars import ContextVar
 from threading import RLock
 from typing import TYPE_CHECKING, Any
 
-from . import _json
-from ._arguments import encode_memo, encode_output, typed_result
-from ._errors import DeadLetter
+from .. import _json
+from .._errors import DeadLetter
+from .arguments import encode_memo, encode_output, typed_result
 
 if TYPE_CHECKING:
-    from ._run_store import RunStore
+    from .run_store import RunStore
 
 # The broker's limits.
 _KEYS_MAX = 1000

@@ -10,13 +10,13 @@ from itertools import islice
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from ._errors import JobCancelled, LanewayError
-from ._message import Message
-from ._transport import backoff, in_halves
-from ._worker.source import is_undecided
+from .._errors import JobCancelled, LanewayError
+from .._message import Message
+from .._transport import backoff, in_halves
+from .._worker.source import is_undecided
 
 if TYPE_CHECKING:
-    from ._job_worker import JobSource
+    from .worker import JobSource
 
 _LEASE_POLL_SECONDS = 0.1
 

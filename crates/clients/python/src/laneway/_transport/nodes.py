@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from time import monotonic
 
-from ._connections import Endpoint
-from ._one_address import POLL_LATE_SECONDS, OneAddress
+from .connections import Endpoint
+from .one_address import POLL_LATE_SECONDS, OneAddress
 
 _log = logging.getLogger("laneway")
 

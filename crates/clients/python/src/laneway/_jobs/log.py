@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeGuard
 
 if TYPE_CHECKING:
-    from . import _wire as wire
+    from .. import _wire as wire
 
 # The broker keeps no more, and counts a line in the same way.
 _BYTES_MAX = 16 << 10

@@ -24,12 +24,12 @@ from typing import Any, cast
 import aiohttp
 from yarl import URL
 
-from . import _json, _uwsgi
-from ._connections import AVOID_HEADER, IDLE_SECONDS_MAX, Route
-from ._errors import UnavailableError
-from ._nodes import LATE_SECONDS, Attempt, Health, Node, health_of
-from ._signals import is_from_signal_handler
-from ._transport import Response, Settings, Transport, error_of, is_404_page
+from .. import _json, _uwsgi
+from .._errors import UnavailableError
+from .._signals import is_from_signal_handler
+from . import Response, Settings, Transport, error_of, is_404_page
+from .connections import AVOID_HEADER, IDLE_SECONDS_MAX, Route
+from .nodes import LATE_SECONDS, Attempt, Health, Node, health_of
 
 _CONNECTIONS_MAX = 16
 # After a failure, the event loop makes the node's requests for this long. Only it tries every address of a

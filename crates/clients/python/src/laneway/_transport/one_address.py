@@ -13,7 +13,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ._nodes import Attempt, Node
+    from .nodes import Attempt, Node
 
 # A probe may reach the silent node too, so the next one does not wait for it.
 _PROBE_INTERVAL = 0.25

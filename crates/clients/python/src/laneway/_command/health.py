@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from time import monotonic
 
-from ._discovery import UsageError
-from ._greenlets import own_running_loop
-from ._worker import AsyncWorker
+from .._greenlets import own_running_loop
+from .._worker import AsyncWorker
+from .discovery import UsageError
 
 _TICK_SECONDS = 0.25
 _REQUEST_SECONDS_MAX = 2.0

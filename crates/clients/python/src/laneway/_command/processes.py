@@ -27,19 +27,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from . import _django, _guard, _sentry, _tracing
-from ._discovery import find_jobs
-from ._errors import JobCancelled, Postpone
-from ._failures import ErrorDetails
-from ._job_functions import AsyncJobFunction, Declared, Report, function_for
-from ._job_worker import JobRunner, pauses_or_purges
-from ._logs import set_up_logging
-from ._message import Flag, Message
-from ._worker.outcomes import SHUTDOWN, Failed, UnknownJob, conclude
+from .. import _sentry, _tracing
+from .._errors import JobCancelled, Postpone
+from .._failures import ErrorDetails
+from .._jobs.functions import AsyncJobFunction, Declared, Report, function_for
+from .._jobs.worker import JobRunner, pauses_or_purges
+from .._logs import set_up_logging
+from .._message import Flag, Message
+from .._worker.outcomes import SHUTDOWN, Failed, UnknownJob, conclude
+from ..django import _connections as django_connections
+from . import guard
+from .discovery import find_jobs
 
 if TYPE_CHECKING:
-    from . import _wire as wire
-    from ._async import AsyncClient
+    from .. import _wire as wire
+    from .._async import AsyncClient
 
 _log = logging.getLogger("laneway")
 
@@ -133,7 +135,7 @@ class _Guard:
         if not self._process or self._process.poll() is not None:
             self.close()
             # In its own session, it outlives a signal to the worker's process group.
-            command = [sys.executable, "-I", "-S", _guard.__file__]
+            command = [sys.executable, "-I", "-S", guard.__file__]
             self._process = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 
     def watch(self, children: Iterable[_Child]) -> None:
@@ -381,9 +383,9 @@ def serve(descriptor: int) -> None:
             with reading:
                 message._attempt.ended = time.monotonic()
             send(**outcome, memory=_resident_bytes())
-            if not multiprocessing.connection.wait([channel], _django.IDLE_SECONDS):
-                _django.close_idle_connections()
-        _django.close_idle_connections()
+            if not multiprocessing.connection.wait([channel], django_connections.IDLE_SECONDS):
+                django_connections.close_idle_connections()
+        django_connections.close_idle_connections()
         for client in {job._client for job in jobs.values() if isinstance(job, AsyncJobFunction)}:
             loop.run_until_complete(client.close())
 
@@ -401,7 +403,7 @@ def _await_cancel(pipe: int, cancelled: Flag, loop: asyncio.AbstractEventLoop) -
 
 
 async def _handle_async(job: AsyncJobFunction[..., Any], message: Message, report: Report) -> None:
-    async with _django.async_connections():
+    async with django_connections.async_connections():
         await job._handle(message, report)
 
 
@@ -415,7 +417,7 @@ def _attempt(
             if isinstance(job, AsyncJobFunction):
                 loop.run_until_complete(loop.create_task(_handle_async(job, message, report), name=_JOB_TASK))
             else:
-                with _django.fresh_connections():
+                with django_connections.fresh_connections():
                     job._handle(message, report)
         return {"result": message._attempt.result.decode()}
     except BaseException as error:

@@ -1,0 +1,1 @@
+"""The worker command. `main` runs it, and its child processes import only `processes`."""
