@@ -2,7 +2,7 @@ name: Release check
 
 on:
   workflow_call:
-  # A tag's run sees only its own caches and those of main, so a run on main spares it the old releases' builds.
+  # A tag's run sees only its own caches and those of main, so a run on main spares it the previous release's build.
   workflow_dispatch:
 
 permissions:
@@ -26,7 +26,7 @@ jobs:
       - uses: ./.github/actions/setup
       - name: Free disk space for the builds
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-      # The cache has a folder for each commit, and release.rs names the commits.
+      # The cache has a folder for each commit, and release.rs names the commit.
       - if: matrix.job == 'upgrades'
         uses: actions/cache@cdf6c1fa76f9f475f3d7449005a359c84ca0f306 # v5.0.3
         with:

@@ -1,119 +1,91 @@
 //! Compares the public Rust API with the previous release. The rules are in docs/upgrading.md.
-//!
-//! That release passed the same check, so it has the items of the releases before it.
 
 mod listing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use self::listing::Listing;
 use crate::repo::{self, run, say};
 use crate::{release, rustdoc};
 
-/// The crates meant for users. They may gain public items.
-const USER_CRATES: [&str; 2] = ["laneway-client", "laneway-wire"];
+/// The crates that promise an API.
+pub(crate) const PUBLIC_CRATES: [&str; 2] = ["laneway-client", "laneway-wire"];
 
-const INTERNAL_CRATES: [&str; 11] = [
-    "laneway-console",
-    "laneway-core",
-    "laneway-http",
-    "laneway-node",
-    "laneway-raft",
-    "laneway-replica",
-    "laneway-server",
-    "laneway-storage",
-    "laneway-tls",
-    "laneway-tyo",
-    "laneway-webhook",
-];
+/// The types and methods that this release removes on purpose. The changelog names their successors. A new
+/// release starts with an empty list.
+const REMOVED: &[&str] = &[];
 
-/// The previous release's listings, which take minutes to compute. Delete it after a change to [`Listing`].
+/// The previous release's listing, which takes minutes to compute. Delete it after a change to [`Listing`].
 const RECORD: &str = "crates/xtask/released-api.json.gz";
 const MANUAL: &str = "docs/upgrading.md";
-const GROWING_ENUMS_START: &str = "These enums of `laneway-core` gain variants:";
-
-/// By the crate's name.
-type Listings = BTreeMap<String, Listing>;
 
 pub(crate) fn check() -> Result<()> {
-    let growing = growing_enums(&repo::read(Path::new(MANUAL))?)?;
-    let released = list_released(&growing)?;
-    let mut count = 0;
-    for (name, new) in list(&repo::root(), &growing)? {
-        for problem in compare(&released[&name], &new, USER_CRATES.contains(&name.as_str())) {
-            say(format_args!("{name}: {problem}"));
-            count += 1;
-        }
-    }
+    let problems = compare(&list_released()?, &list(&repo::root())?, REMOVED);
+    problems.iter().for_each(say);
     ensure!(
-        count == 0,
-        "{count} change(s) to the public API break the rules in {MANUAL}"
+        problems.is_empty(),
+        "{} change(s) to the public API break the rules in {MANUAL}",
+        problems.len()
     );
     say(format_args!(
-        "the public API of {} is unchanged",
-        release::PREVIOUS
+        "the public API of {} is unchanged, apart from {} listed removal(s)",
+        release::PREVIOUS,
+        REMOVED.len()
     ));
     Ok(())
 }
 
 /// Reads [`RECORD`], or writes it if it is missing or was computed from other inputs.
-fn list_released(growing: &BTreeSet<String>) -> Result<Listings> {
+fn list_released() -> Result<Listing> {
     let rustc = repo::output(repo::command("rustc").arg("--version"))?;
-    let inputs = format!(
-        "{} {USER_CRATES:?} {INTERNAL_CRATES:?} {growing:?} {rustc}",
-        release::PREVIOUS
-    );
+    let inputs = format!("{} {PUBLIC_CRATES:?} {rustc}", release::PREVIOUS);
     let record = repo::root().join(RECORD);
     if record.exists() {
         let json = repo::output(repo::command("gzip").arg("-dc").arg(&record))?;
-        let (recorded_inputs, listings): (String, Listings) = serde_json::from_str(&json)?;
+        let (recorded_inputs, listing): (String, Listing) = serde_json::from_str(&json)?;
         if recorded_inputs == inputs {
-            return Ok(listings);
+            return Ok(listing);
         }
     }
-    let listings = list(&release::source()?, growing)?;
+    let listing = list(&release::source()?)?;
     let plain = record.with_extension("");
-    fs::write(&plain, serde_json::to_vec_pretty(&(inputs, &listings))?)?;
+    fs::write(&plain, serde_json::to_vec_pretty(&(inputs, &listing))?)?;
     run(repo::command("gzip").args(["--force", "--no-name"]).arg(plain))?;
     say(format_args!("wrote {RECORD}; commit it"));
-    Ok(listings)
+    Ok(listing)
 }
 
 /// Lists the public API of the workspace at `root`.
-fn list(root: &Path, growing: &BTreeSet<String>) -> Result<Listings> {
-    let crates = [&USER_CRATES[..], &INTERNAL_CRATES].concat();
+fn list(root: &Path) -> Result<Listing> {
     let output = repo::target_dir().join("xtask/api");
     let flags = "-Z unstable-options --output-format json --cap-lints allow";
-    rustdoc::write(root, &crates, flags, &output)?;
-    let read = |name: &str| {
-        let json = output.join(format!("{}.json", name.replace('-', "_")));
-        Ok((name.to_owned(), Listing::read(&json, growing)?))
-    };
-    crates.into_iter().map(read).collect()
+    rustdoc::write(root, &PUBLIC_CRATES, flags, &output)?;
+    let mut listing = Listing::default();
+    for name in PUBLIC_CRATES {
+        listing.add(&output.join(format!("{}.json", name.replace('-', "_"))))?;
+    }
+    Ok(listing)
 }
 
-/// The names in the manual's paragraph.
-fn growing_enums(manual: &str) -> Result<BTreeSet<String>> {
-    let (_, rest) = manual
-        .split_once(GROWING_ENUMS_START)
-        .with_context(|| format!("{MANUAL} lacks {GROWING_ENUMS_START:?}"))?;
-    let paragraph = rest.split("\n\n").next().unwrap_or_default();
-    Ok(paragraph
-        .split('`')
-        .skip(1)
-        .step_by(2)
-        .map(str::to_owned)
-        .collect())
-}
-
-fn compare(old: &Listing, new: &Listing, is_for_users: bool) -> Vec<String> {
+fn compare(old: &Listing, new: &Listing, removed: &[&str]) -> Vec<String> {
     let mut problems = Vec::new();
-    for item in missing(&old.items, &new.items) {
-        problems.push(format!("removed or changed: {item}"));
+    let gone: Vec<_> = missing(&old.items, &new.items).collect();
+    for item in &gone {
+        if !removed.iter().any(|name| belongs_to(item, name)) {
+            problems.push(format!("removed or changed: {item}"));
+        }
+    }
+    for name in removed {
+        let is_gone = gone.iter().any(|item| belongs_to(item, name));
+        if !is_gone || new.items.iter().any(|item| belongs_to(item, name)) {
+            problems.push(format!(
+                "listed as removed, but still there or never released: {name}"
+            ));
+        }
     }
     for (item, members) in &old.exhaustive {
         if new.items.contains(item) && new.exhaustive.get(item) != Some(members) {
@@ -122,14 +94,26 @@ fn compare(old: &Listing, new: &Listing, is_for_users: bool) -> Vec<String> {
             ));
         }
     }
-    if is_for_users {
-        let added = new.exhaustive.keys().filter(|item| !old.items.contains(*item));
-        problems.extend(added.map(|item| format!("new, so it must be #[non_exhaustive]: {item}")));
-    } else {
-        let added = missing(&new.named, &old.items);
-        problems.extend(added.map(|item| format!("new, so it must be #[doc(hidden)]: {item}")));
-    }
+    let added = new.exhaustive.keys().filter(|item| !old.items.contains(*item));
+    problems.extend(added.map(|item| format!("new, so it must be #[non_exhaustive]: {item}")));
     problems
+}
+
+/// Whether `item` is the type or method at `path`, one of its members, or a conversion from it. A function or
+/// field that merely uses the type does not belong to it.
+fn belongs_to(item: &str, path: &str) -> bool {
+    let subject = if item.starts_with("impl") || item.contains("::from(") {
+        item
+    } else {
+        let head = item.split_once('(').map_or(item, |(head, _)| head);
+        head.split_once(": ").map_or(head, |(head, _)| head)
+    };
+    let continues_name = |c: char| c.is_alphanumeric() || c == '_';
+    let segment = format!("::{path}");
+    subject
+        .split(&segment)
+        .skip(1)
+        .any(|rest| !rest.starts_with(continues_name))
 }
 
 /// The `items` that `others` lacks. A method is the same in `impl<'a> T<'a>` and in `impl T<'_>`.
@@ -154,20 +138,18 @@ mod tests {
         pub struct View<'a>(&'a u8);
         impl<'a> View<'a> { pub fn get(&self) -> i8 { 0 } }
         pub enum Mode { On { level: u8 } }
-        pub enum Command { Push }
         pub trait Sink { fn put(&self); }
         pub fn find(id: Id) -> u32 { 0 }";
 
     /// rustdoc is slow to start, so all versions are in one crate, and a suffix keeps their names apart.
     fn listings(versions: &[String]) -> Vec<Listing> {
         let suffixes = Vec::from_iter((0..versions.len()).map(|at| format!("V{at}V")));
-        let (mut source, mut manual) = (String::new(), GROWING_ENUMS_START.to_owned());
+        let mut source = String::new();
         for (version, suffix) in versions.iter().zip(&suffixes) {
-            let names = "inner moved Id Plain Open Opaque View Mode Command Sink New find new".split(' ');
+            let names = "inner moved Id Plain Open Opaque View Mode Sink New find new".split(' ');
             source += &names.fold(version.clone(), |text, name| {
                 text.replace(name, &format!("{name}{suffix}"))
             });
-            manual = format!("{manual} `Command{suffix}`");
         }
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("laneway_x.rs"), source).unwrap();
@@ -176,14 +158,13 @@ mod tests {
         rustdoc.args("laneway_x.rs --edition 2024 -Z unstable-options --output-format json -o".split(' '));
         rustdoc.arg(dir.path());
         run(rustdoc.current_dir(&dir)).unwrap();
-        let growing = growing_enums(&format!("{manual}\n\n`ModeV0V`")).unwrap();
-        let all = Listing::read(&dir.path().join("laneway_x.json"), &growing).unwrap();
+        let mut all = Listing::default();
+        all.add(&dir.path().join("laneway_x.json")).unwrap();
         let version = |suffix: &String| {
             let own = |item: &String| item.contains(suffix).then(|| item.replace(suffix, ""));
             let exhaustive = all.exhaustive.iter();
             Listing {
                 items: all.items.iter().filter_map(own).collect(),
-                named: all.named.iter().filter_map(own).collect(),
                 exhaustive: exhaustive
                     .filter_map(|(item, members)| Some((own(item)?, members.clone())))
                     .collect(),
@@ -195,60 +176,76 @@ mod tests {
     #[test]
     fn breaking_changes_are_rejected_and_others_pass() {
         let changes = [
-            ("pub fn find", "fn find", true, "removed or changed"),
-            ("-> u32", "-> u64", true, "removed or changed"),
+            ("pub fn find", "fn find", "removed or changed"),
+            ("-> u32", "-> u64", "removed or changed"),
             (
                 "pub struct Plain",
                 "#[non_exhaustive] pub struct Plain",
-                true,
                 "removed or changed",
             ),
             (
                 "pub b: u8",
                 "pub b: u8, c: std::rc::Rc<u8>",
-                true,
                 "impl core::marker::Send",
             ),
-            ("pub a: u8", "pub a: u8, pub c: u8", true, "gained or lost"),
-            ("pub a: u8", "pub a: u8, c: u8", true, "gained or lost"),
-            ("level: u8 }", "level: u8 }, Off", true, "gained or lost"),
-            ("level: u8", "level: u8, c: u8", true, "gained or lost"),
+            ("pub a: u8", "pub a: u8, pub c: u8", "gained or lost"),
+            ("pub a: u8", "pub a: u8, c: u8", "gained or lost"),
+            ("level: u8 }", "level: u8 }, Off", "gained or lost"),
+            ("level: u8", "level: u8, c: u8", "gained or lost"),
             (
                 "fn put(&self);",
                 "fn put(&self); fn flush(&self);",
-                true,
                 "gained or lost",
             ),
             (
                 "pub fn find",
                 "pub struct New { pub c: u8 } pub fn find",
-                true,
                 "non_exhaustive",
             ),
-            ("pub fn find", "pub fn new() {} pub fn find", false, "doc(hidden)"),
-            ("pub fn find", "pub fn new() {} pub fn find", true, ""),
-            (
-                "pub fn find",
-                "#[doc(hidden)] pub fn new() {} pub fn find",
-                false,
-                "",
-            ),
-            ("pub b: u8", "pub b: u8, pub c: u8", false, ""),
-            ("Push", "Push, Pop", false, ""),
-            ("inner", "moved", false, ""),
-            ("impl<'a> View<'a>", "impl View<'_>", false, ""),
-            ("impl<'a> View<'a>", "impl View<'static>", false, "removed"),
-            ("Opaque(u16);", "Opaque { d: u16 }", true, ""),
-            ("Id(pub u8)", "Id(u8)", true, "removed or changed"),
+            ("pub fn find", "pub fn new() {} pub fn find", ""),
+            ("pub b: u8", "pub b: u8, pub c: u8", ""),
+            ("inner", "moved", ""),
+            ("impl<'a> View<'a>", "impl View<'_>", ""),
+            ("impl<'a> View<'a>", "impl View<'static>", "removed"),
+            ("Opaque(u16);", "Opaque { d: u16 }", ""),
+            ("Id(pub u8)", "Id(u8)", "removed or changed"),
         ];
         let changed = changes.map(|(from, to, ..)| RELEASED.replace(from, to));
         let listings = listings(&[&[RELEASED.to_owned()], &changed[..]].concat());
-        for ((_, to, is_for_users, expected), new) in changes.into_iter().zip(&listings[1..]) {
-            let problems = compare(&listings[0], new, is_for_users).join("\n");
+        for ((_, to, expected), new) in changes.into_iter().zip(&listings[1..]) {
+            let problems = compare(&listings[0], new, &[]).join("\n");
             assert!(
                 problems.contains(expected) && problems.is_empty() == expected.is_empty(),
                 "{to}: {problems}"
             );
+        }
+    }
+
+    #[test]
+    fn only_the_listed_removals_are_accepted() {
+        let listing = |items: &[&str]| Listing {
+            items: items.iter().map(ToString::to_string).collect(),
+            ..Listing::default()
+        };
+        let (user, other) = ("pub fn x::Client::get(&self) -> x::Old", "pub struct x::Older");
+        let own = [
+            "pub struct x::Old",
+            "pub x::Old::id: u8",
+            "impl Clone for x::Old",
+            "pub fn x::New::from(x::Old) -> Self",
+        ];
+        let old = listing(&[&own[..], &[user, other]].concat());
+        let both = ["Old", "Client::get"];
+        for (kept, removed, expected) in [
+            (&[other][..], &both[..], ""),
+            (&[other], &["Old"], "removed or changed: pub fn x::Client::get"),
+            (&[], &both, "removed or changed: pub struct x::Older"),
+            (&[other, own[0]], &both, "never released: Old"),
+            (&[other], &["Old", "Client::get", "Typo"], "never released: Typo"),
+        ] {
+            let problems = compare(&old, &listing(kept), removed);
+            assert_eq!(problems.len(), usize::from(!expected.is_empty()), "{problems:?}");
+            assert!(problems.concat().contains(expected), "{problems:?}");
         }
     }
 }

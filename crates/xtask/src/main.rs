@@ -49,14 +49,14 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Checks what no compiler checks: format, dependency arrows, module layers, top-level folders, mutant
-    /// patches, golden files, doc links, log-message style, the configuration reference, the shared build.
-    /// Lists the largest files. Seconds.
+    /// Checks what no compiler checks: format, dependency arrows, module layers, feature levels, exports,
+    /// top-level folders, mutant patches, golden files, doc links, log-message style, the configuration
+    /// reference, the shared build. Lists the largest files. Seconds.
     Tidy,
     /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under
     /// `target/`.
     LintScripts,
-    /// Compares the public Rust API of the published crates with the previous release.
+    /// Compares the public Rust API of `laneway-client` and `laneway-wire` with the previous release.
     ///
     /// That release's API is recorded in `crates/xtask/released-api.json.gz`. If the file is missing or out
     /// of date, the task writes it from the git history.
@@ -71,7 +71,7 @@ enum Task {
     /// Builds both versions, so it is not part of CI. Needs what `walkthrough` and `libraries` need.
     ///
     /// To avoid both builds, set `XTASK_PREBUILT` to a folder with today's `laneway` and `chaos`, and pass
-    /// `--from-binary`. With a binary of an earlier release, the checks `ctl` and `mixed` are left out.
+    /// `--from-binary`.
     Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,

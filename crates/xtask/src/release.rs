@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 pub(crate) use self::upgrade::{UpgradeArgs, check_names, test_upgrade};
 use crate::repo::{self, run};
@@ -15,30 +15,23 @@ use crate::repo::{self, run};
 pub(crate) const PREVIOUS: &str = "827f641c";
 const PREVIOUS_VERSION: &str = "0.9.0";
 
-/// The commit of 0.2, the oldest release that can be upgraded one node at a time.
-const OLDEST_ROLLING: &str = "3da74542";
-
 /// Unpacks the previous release under the target directory, once, and returns its root.
 pub(crate) fn source() -> Result<PathBuf> {
-    source_of(PREVIOUS)
-}
-
-fn source_of(commit: &str) -> Result<PathBuf> {
     let releases = repo::target_dir().join("releases");
-    let root = releases.join(commit);
+    let root = releases.join(PREVIOUS);
     if !root.exists() {
         let partial = root.with_extension("partial");
-        unpack(commit, &partial)?;
+        unpack(&partial)?;
         fs::rename(partial, &root)?;
     }
     Ok(root)
 }
 
-fn unpack(commit: &str, folder: &Path) -> Result<()> {
+fn unpack(folder: &Path) -> Result<()> {
     let archive = folder.join("source.tar");
     fs::create_dir_all(folder)?;
     run(repo::command("git")
-        .args(["archive", commit, "--output"])
+        .args(["archive", PREVIOUS, "--output"])
         .arg(&archive))
     .context("this task needs the git history: in a shallow clone, run git fetch --unshallow")?;
     run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(folder))?;
@@ -52,22 +45,22 @@ fn cargo() -> Command {
     cargo
 }
 
-/// A release's `laneway`. It is kept apart from its build, so that a cache of `bin/` alone spares that.
-fn binary(commit: &str) -> Result<PathBuf> {
-    let folder = repo::target_dir().join("releases/bin").join(commit);
+/// The release's `laneway`. It is kept apart from its build, so that a cache of `bin/` alone spares that.
+fn binary() -> Result<PathBuf> {
+    let folder = repo::target_dir().join("releases/bin").join(PREVIOUS);
     let kept = folder.join("laneway");
     if !kept.exists() {
-        let built = program(commit, "release/laneway", "--release --package laneway-server")?;
+        let built = program("release/laneway", "--release --package laneway-server")?;
         fs::create_dir_all(folder)?;
         fs::rename(built, &kept)?;
     }
     Ok(kept)
 }
 
-/// The path of one of a release's programs. It is built only if it is missing, because its source never
+/// The path of one of the release's programs. It is built only if it is missing, because its source never
 /// changes.
-fn program(commit: &str, path_in_target: &str, build_options: &str) -> Result<PathBuf> {
-    let root = source_of(commit)?;
+fn program(path_in_target: &str, build_options: &str) -> Result<PathBuf> {
+    let root = source()?;
     let path = root.join("target").join(path_in_target);
     if !path.exists() {
         let mut cargo = cargo();
@@ -80,8 +73,16 @@ fn program(commit: &str, path_in_target: &str, build_options: &str) -> Result<Pa
     Ok(path)
 }
 
-/// Whether `binary` is the previous release, and not an earlier one.
-fn is_previous(binary: &Path) -> Result<bool> {
-    let version = repo::output(Command::new(binary).arg("--version"))?;
-    Ok(version.split_whitespace().any(|word| word == PREVIOUS_VERSION))
+/// The full path of a given binary, which must be the previous release.
+fn given_binary(path: &Path) -> Result<PathBuf> {
+    let shown = path.display();
+    let binary = path
+        .canonicalize()
+        .with_context(|| format!("no binary {shown}"))?;
+    let version = repo::output(Command::new(&binary).arg("--version"))?;
+    ensure!(
+        version.split_whitespace().any(|word| word == PREVIOUS_VERSION),
+        "{shown} is not release {PREVIOUS_VERSION}"
+    );
+    Ok(binary)
 }

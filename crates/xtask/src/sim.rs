@@ -65,7 +65,7 @@ pub(crate) struct SimArgs {
     /// it is full again it must keep its fence through a restart.
     #[arg(long, conflicts_with_all = ["splits", "overlap", "topics"])]
     archive: bool,
-    /// Starts at an older feature level, which the seed picks, and upgrades and finalizes under load.
+    /// Starts at the previous release's feature level, and upgrades and finalizes under load.
     #[arg(long, conflicts_with_all = ["splits", "overlap", "topics", "archive"])]
     upgrade: bool,
     /// Runs each seed twice and compares the traces.

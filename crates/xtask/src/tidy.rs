@@ -6,23 +6,25 @@ use crate::repo::{self, cargo, say};
 
 mod arrows;
 mod comment_width;
+mod exports;
 mod file_size;
 mod golden;
 mod largest;
 mod layers;
+mod levels;
 mod links;
 mod messages;
-mod released;
 mod shared_build;
 mod top_level;
 mod unit_tests;
 
 /// Runs every check, prints each breach on a line and the largest files; fails when there was a breach.
 pub(crate) fn run() -> Result<()> {
-    let checks: [(&str, Check); 13] = [
+    let checks: [(&str, Check); 14] = [
         ("dependency arrows", arrows::check),
         ("module layers", layers::check),
-        ("released forms", released::check),
+        ("feature levels", levels::check),
+        ("exports", exports::check),
         ("shared build", shared_build::check),
         ("top-level folders", top_level::check),
         ("unit tests", unit_tests::check),

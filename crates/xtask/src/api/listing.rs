@@ -1,4 +1,4 @@
-//! One crate's public API as lines of text. Hidden items are absent.
+//! A public API as lines of text. Hidden items are absent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use public_api::PublicItem;
 use public_api::tokens::Token;
-use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind, Visibility};
+use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKind};
 use serde::{Deserialize, Serialize};
 
 /// Auto traits that follow from private fields, and that no program of ours or a user's has reason to need.
@@ -17,19 +17,16 @@ const IGNORED_TRAITS: [&str; 3] = ["UnwindSafe for ", "Freeze for ", "UnsafeUnpi
 pub(super) struct Listing {
     /// Every signature, field, variant and impl.
     pub(super) items: BTreeSet<String>,
-    /// Those that a program imports or calls by name.
-    pub(super) named: BTreeSet<String>,
     /// Items whose members a program must list in full, in a literal, a match or an impl.
     pub(super) exhaustive: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Listing {
-    /// The enums of `growing` do not count as exhaustive.
-    pub(super) fn read(json: &Path, growing: &BTreeSet<String>) -> Result<Self> {
+    /// Adds the crate that rustdoc has described in this file.
+    pub(super) fn add(&mut self, json: &Path) -> Result<()> {
         let context = || format!("cannot read {}", json.display());
         let docs: Crate = serde_json::from_slice(&fs::read(json).with_context(context)?)?;
         let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true);
-        let mut listing = Self::default();
         for public in api.build().with_context(context)?.items() {
             let item = &docs.index[&public.id()];
             let text = without_private_tuple(signature(public), item);
@@ -40,18 +37,13 @@ impl Listing {
             {
                 continue;
             }
-            if item.visibility == Visibility::Public && !matches!(item.inner, ItemEnum::StructField(_)) {
-                listing.named.insert(text.clone());
-            }
-            let grows = matches!(item.inner, ItemEnum::Enum(_))
-                && item.name.as_ref().is_some_and(|name| growing.contains(name));
-            if let Some(members) = exhaustive_members(item, &docs).filter(|_| !grows) {
+            if let Some(members) = exhaustive_members(item, &docs) {
                 let names = members.iter().filter_map(|id| docs.index[id].name.clone());
-                listing.exhaustive.insert(text.clone(), names.collect());
+                self.exhaustive.insert(text.clone(), names.collect());
             }
-            listing.items.insert(text);
+            self.items.insert(text);
         }
-        Ok(listing)
+        Ok(())
     }
 }
 

@@ -34,7 +34,7 @@ const NODE_24_SAMPLE: &[&str] = &[
     "network",
     "operations",
 ];
-const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
+pub(crate) const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
 const NPM_OPTIONS: [&str; 5] = [
     "--prefer-offline",
     "--no-audit",
@@ -175,14 +175,13 @@ pub(crate) fn install_python() -> Result<()> {
     run(python_module("compileall").args(["-q", "src"]))
 }
 
-/// Returns a Python with Django 6, or nothing if the path has no interpreter that is new enough. The tests of
-/// the Django project are then skipped, or fail if `REQUIRE_DJANGO` is set.
-fn install_django() -> Result<Option<PathBuf>> {
-    let environment = folder().join("django");
+/// Returns a Python with Django 6 and `package`, or nothing if the path has no interpreter that is new
+/// enough. The tests of the Django project are then skipped, or fail if `REQUIRE_DJANGO` is set.
+pub(crate) fn install_django(package: &Path, environment: &Path) -> Result<Option<PathBuf>> {
     let python = environment.join("bin/python");
     let creates_it = |interpreter: &str| {
         let mut command = Command::new(interpreter);
-        command.args(["-m", "venv", "--without-pip"]).arg(&environment);
+        command.args(["-m", "venv", "--without-pip"]).arg(environment);
         command.output().is_ok_and(|output| output.status.success())
     };
     if !python.exists() && !DJANGO_PYTHONS.into_iter().any(creates_it) {
@@ -190,6 +189,7 @@ fn install_django() -> Result<Option<PathBuf>> {
         return Ok(None);
     }
     run(python_module("pip")
+        .current_dir(package)
         .arg("--python")
         .arg(&python)
         .args(PIP_INSTALL)
@@ -200,7 +200,7 @@ fn install_django() -> Result<Option<PathBuf>> {
 /// Needs [`install_python`].
 pub(crate) fn pytest(binary: &Path) -> Result<Command> {
     let mut pytest = python_module("pytest");
-    if let Some(python) = install_django()? {
+    if let Some(python) = install_django(&repo::root().join(PYTHON), &folder().join("django"))? {
         pytest.env("DJANGO_PYTHON", python);
     }
     // Each process starts its own broker. A file stays in one process, so that its fixtures start once.

@@ -2,6 +2,7 @@
 
 mod ctl;
 mod failures;
+mod guides;
 mod libraries;
 mod suites;
 
@@ -11,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::broker::scratch;
-use crate::release::{self, OLDEST_ROLLING, PREVIOUS, PREVIOUS_VERSION};
+use crate::release::{self, PREVIOUS_VERSION};
 use crate::repo::{self, run, say};
 use crate::walkthrough;
 
@@ -38,8 +39,7 @@ const PAGES: [&str; 8] = [
 
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
-    /// A binary of the previous release, instead of building one. One of an earlier release leaves out `ctl`
-    /// and `mixed`.
+    /// A binary of the previous release, instead of building one.
     #[arg(long, value_name = "PATH")]
     from_binary: Option<PathBuf>,
     /// Only these checks [default: all].
@@ -49,8 +49,10 @@ pub(crate) struct UpgradeArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Check {
-    /// The examples of the previous release's manual.
+    /// The shell examples of the previous release's manual.
     Manual,
+    /// The programs of its README and guides, with its libraries and with today's.
+    Guides,
     /// Its `ctl` as the client of today's broker, and its documented commands with today's `ctl`.
     Ctl,
     /// Its libraries' scenarios.
@@ -65,8 +67,6 @@ enum Check {
     Rolling,
     /// The chaos tests of state, jobs and topics, with one of the three nodes on the previous release.
     Mixed,
-    /// The rolling upgrade from release 0.2.
-    Oldest,
 }
 
 impl Check {
@@ -83,10 +83,8 @@ pub(crate) fn check_names() -> Vec<String> {
 pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
     let newer = repo::release_binary()?;
     let older = || match &args.from_binary {
-        Some(path) => path
-            .canonicalize()
-            .with_context(|| format!("no binary {}", path.display())),
-        None => release::binary(PREVIOUS),
+        Some(path) => release::given_binary(path),
+        None => release::binary(),
     };
     let mut faults = Vec::new();
     for &check in Check::value_variants() {
@@ -94,22 +92,16 @@ pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
             continue;
         }
         let (name, started) = (check.name(), Instant::now());
-        if matches!(check, Check::Ctl | Check::Mixed) && !release::is_previous(&older()?)? {
-            say(format_args!(
-                "=== {name} is left out: it needs a binary of {PREVIOUS_VERSION}"
-            ));
-            continue;
-        }
         say(format_args!("=== {name}"));
         let differences = match check {
             Check::Manual => compare_examples(&newer),
+            Check::Guides => guides::compare(&newer),
             Check::Ctl => compare_ctl(&older()?, &newer),
             Check::Libraries => libraries::compare(&newer),
             Check::Python => suites::python(&newer),
             Check::Typescript => suites::typescript(&newer),
             Check::Rust => suites::rust(),
             Check::Rolling => roll(&older()?, &newer).map(|()| Vec::new()),
-            Check::Oldest => roll(&release::binary(OLDEST_ROLLING)?, &newer).map(|()| Vec::new()),
             Check::Mixed => mix(&older()?, &newer).map(|()| Vec::new()),
         };
         let found = match differences {

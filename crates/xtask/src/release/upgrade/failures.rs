@@ -26,6 +26,9 @@ pub(super) const MYPY: Format = Format {
     is_complete: |line| line.contains(" source file"),
 };
 
+/// These make pytest print what [`PYTEST`] reads.
+pub(super) const PYTEST_OPTIONS: [&str; 4] = ["-rfE", "--tb=short", "--color=no", "--continue-on-collection-errors"];
+
 pub(super) const PYTEST: Format = Format {
     failure: |line| {
         let rest = line

@@ -12,9 +12,8 @@ use crate::{release, repo};
 
 /// Returns the names of the scenarios that fail.
 pub(super) fn compare(newer: &Path) -> Result<Vec<String>> {
-    let xtask = release::program(release::PREVIOUS, "debug/xtask", "--package xtask")?;
+    let xtask = release::program("debug/xtask", "--package xtask")?;
     let agent = release::program(
-        release::PREVIOUS,
         "debug/examples/agent",
         "--package laneway-client --example agent",
     )?;

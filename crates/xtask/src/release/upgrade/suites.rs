@@ -1,7 +1,8 @@
-//! Runs the previous release's library tests and type checks, unchanged, against today's libraries.
+//! Runs the previous release's library tests and type checks against today's libraries.
 //!
 //! Each function returns the names of the tests that fail, and the type errors.
 
+use std::fmt::Display;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,6 +21,10 @@ use crate::repo::{self, run};
 const RUST_TESTS: &str = "crates/laneway-server/tests/it";
 const RUST_PREFIX: &str = "library";
 const RUST_HELPERS: [&str; 3] = ["ctl_lanes.rs", "http.rs", "proxy.rs"];
+/// Replaces the calls of removed methods, as the changelog tells a user to.
+const RUST_STEPS: &str = "crates/xtask/src/release/upgrade/rust-steps.patch";
+
+pub(super) const TYPESCRIPT_MANIFESTS: [&str; 3] = ["package.json", "package-lock.json", "tsconfig.json"];
 
 pub(super) fn python(binary: &Path) -> Result<Vec<String>> {
     install_python()?;
@@ -36,12 +41,7 @@ pub(super) fn python(binary: &Path) -> Result<Vec<String>> {
     mypy.args(Some("tests/typed_program.py").filter(|file| package.join(file).exists()));
     let mut failed = failures::run(mypy.current_dir(&package), &failures::MYPY)?;
     let mut tests = pytest(binary)?;
-    tests.args([
-        "-rfE",
-        "--tb=short",
-        "--color=no",
-        "--continue-on-collection-errors",
-    ]);
+    tests.args(failures::PYTEST_OPTIONS);
     failed.extend(failures::run(tests.current_dir(&package), &failures::PYTEST)?);
     fs::remove_dir_all(root)?;
     Ok(failed)
@@ -56,6 +56,14 @@ pub(super) fn typescript(binary: &Path) -> Result<Vec<String>> {
     // This reports an unused `@ts-expect-error`, and a type that accepts more is no break.
     failed.retain(|error| !error.contains("error TS2578:"));
     let files = file_names(&package.join("test"), |name| name.ends_with(".test.mjs"))?;
+    failed.extend(node_tests(&root, &files, binary)?);
+    fs::remove_dir_all(root)?;
+    Ok(failed)
+}
+
+/// Runs these files of the TypeScript tests under `root`.
+pub(super) fn node_tests(root: &Path, files: &[impl Display], binary: &Path) -> Result<Vec<String>> {
+    let package = root.join(TYPESCRIPT).canonicalize()?;
     let mut tests = without_settings(Path::new("node"));
     tests
         .args(["--test", "--test-concurrency=1", "--test-reporter=tap"])
@@ -65,14 +73,20 @@ pub(super) fn typescript(binary: &Path) -> Result<Vec<String>> {
     // A file that fails as a whole is named by its path.
     let folder = format!("{}/", package.display());
     let names = failures::run(&mut tests, &failures::TAP)?;
-    failed.extend(names.iter().map(|name| name.replace(&folder, "")));
-    fs::remove_dir_all(root)?;
-    Ok(failed)
+    Ok(names.iter().map(|name| name.replace(&folder, "")).collect())
 }
 
 /// These tests link the broker, so they use the shared build if there is one, or else the debug build.
 pub(super) fn rust() -> Result<Vec<String>> {
-    let folder = release::source()?.join(RUST_TESTS);
+    let root = scratch("upgrade-rust")?;
+    release::unpack(&root)?;
+    // Inside our repository, git would skip every path of the patch in silence.
+    run(Command::new("git")
+        .args(["apply", "--allow-empty"])
+        .arg(repo::root().join(RUST_STEPS))
+        .env("GIT_DIR", root.join("no-repository"))
+        .current_dir(&root))?;
+    let folder = root.join(RUST_TESTS);
     let files = file_names(&folder, |name| {
         name.starts_with(RUST_PREFIX) || RUST_HELPERS.contains(&name)
     })?;
@@ -88,25 +102,36 @@ pub(super) fn rust() -> Result<Vec<String>> {
     cargo
         .args(["--test", "previous_release", RUST_PREFIX])
         .env("PREVIOUS_RELEASE_MODULES", modules);
-    failures::run(&mut cargo, &failures::CARGO)
+    let failed = failures::run(&mut cargo, &failures::CARGO)?;
+    fs::remove_dir_all(root)?;
+    Ok(failed)
 }
 
 /// A whole copy of the previous release, because its tests read its manual and examples. It has today's
 /// TypeScript library, which Python's tests use too, and no Python library that could shadow today's.
 fn tree_with_current_libraries() -> Result<PathBuf> {
     let root = scratch("upgrade-suites")?;
-    release::unpack(release::PREVIOUS, &root)?;
-    for package in [PYTHON, TYPESCRIPT] {
-        fs::remove_dir_all(root.join(package).join("src"))?;
-    }
-    let package = root.join(TYPESCRIPT);
-    run(Command::new("cp")
-        .args(["-R", "src", "package.json", "package-lock.json", "tsconfig.json"])
-        .arg(&package)
-        .current_dir(repo::root().join(TYPESCRIPT)))?;
-    run(npm(&package).args(["ci", "--ignore-scripts"]))?;
-    run(npm(&package).args(["run", "prepare"]))?;
+    release::unpack(&root)?;
+    fs::remove_dir_all(root.join(PYTHON).join("src"))?;
+    copy_library(&root, TYPESCRIPT, &TYPESCRIPT_MANIFESTS)?;
+    build_typescript(&root)?;
     Ok(root)
+}
+
+/// Replaces a library under `root` with today's, and leaves its tests alone.
+pub(super) fn copy_library(root: &Path, package: &str, manifests: &[&str]) -> Result<()> {
+    fs::remove_dir_all(root.join(package).join("src"))?;
+    run(Command::new("cp")
+        .args(["-R", "src"])
+        .args(manifests)
+        .arg(root.join(package))
+        .current_dir(repo::root().join(package)))
+}
+
+pub(super) fn build_typescript(root: &Path) -> Result<()> {
+    let package = root.join(TYPESCRIPT);
+    run(npm(&package).args(["ci", "--ignore-scripts"]))?;
+    run(npm(&package).args(["run", "prepare"]))
 }
 
 fn file_names(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>> {
