@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn bursts_have_their_own_entries_and_need_level_4() {
+    fn bursts_have_their_own_entries() {
         let limit = |burst| Limit {
             rate: Some(Rate::new(5, 60).with_burst(Some(burst))),
             in_flight_max: None,
@@ -268,6 +268,5 @@ mod tests {
             keys.map(|key| patch.metadata[key].as_deref()),
             ["5/60", "0", "3"].map(Some)
         );
-        assert!(patch.required_levels().contains(&(4, "burst")));
     }
 }

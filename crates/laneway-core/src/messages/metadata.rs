@@ -1,8 +1,9 @@
 //! The queue settings that are text in [`super::Settings::metadata`], because the stored settings cannot gain
 //! a field.
 //!
-//! A new setting is one row of the table below. `apply` reads these entries, so a row's key and the way that
-//! its text is parsed never change. Text that does not parse counts as no value.
+//! A new setting is one row of the table below, and the code that sets it checks the feature level. `apply`
+//! reads these entries, so a row's key and the way that its text is parsed never change. Text that does not
+//! parse counts as no value.
 
 use std::marker::PhantomData;
 
@@ -11,8 +12,8 @@ use super::{Queue, QueuePatch};
 
 macro_rules! settings {
     (
-        values { $($(#[$value_doc:meta])* $value:ident: $kind:ty = $value_key:literal, $value_level:expr;)* }
-        flags { $($(#[$flag_doc:meta])* $flag:ident = $flag_key:literal, $flag_level:expr;)* }
+        values { $($(#[$value_doc:meta])* $value:ident: $kind:ty = $value_key:literal;)* }
+        flags { $($(#[$flag_doc:meta])* $flag:ident = $flag_key:literal;)* }
     ) => {
         $(impl Setting<$kind> {
             $(#[$value_doc])*
@@ -33,45 +34,45 @@ macro_rules! settings {
             }
         }
 
-        const LEVELS: &[(&str, (u16, &str))] = &[$(($value_key, $value_level),)* $(($flag_key, $flag_level),)*];
+        #[cfg(test)]
+        const KEYS: &[&str] = &[$($value_key,)* $($flag_key,)*];
     };
 }
 
-// Each row ends with the feature level that setting it needs, and what the error below that level calls it.
 settings! {
     values {
-        RATE: Rate = "laneway.rate", (3, "limits");
-        IN_FLIGHT_MAX: u32 = "laneway.maxInFlight", (3, "limits");
-        KEY_RATE: Rate = "laneway.keyRate", (3, "limits");
-        KEY_IN_FLIGHT_MAX: u32 = "laneway.keyMaxInFlight", (3, "limits");
-        BURST: u32 = "laneway.burst", (4, "burst");
-        KEY_BURST: u32 = "laneway.keyBurst", (4, "burst");
-        ON_EXHAUSTED: Park = "laneway.onExhausted", (3, "parking");
+        RATE: Rate = "laneway.rate";
+        IN_FLIGHT_MAX: u32 = "laneway.maxInFlight";
+        KEY_RATE: Rate = "laneway.keyRate";
+        KEY_IN_FLIGHT_MAX: u32 = "laneway.keyMaxInFlight";
+        BURST: u32 = "laneway.burst";
+        KEY_BURST: u32 = "laneway.keyBurst";
+        ON_EXHAUSTED: Park = "laneway.onExhausted";
         /// Seconds without a receive after which the queue is deleted.
-        EXPIRES_AFTER: u32 = "laneway.expiresAfter", (5, "expiresAfter");
+        EXPIRES_AFTER: u32 = "laneway.expiresAfter";
         /// The broker created the queue for the undeliverable copies of the topic with this registry key.
-        FAILED_COPIES_OF: u128 = "laneway.failedCopiesOf", (10, "a queue for a topic's failed copies");
+        FAILED_COPIES_OF: u128 = "laneway.failedCopiesOf";
     }
     flags {
         /// The queue has had per-key limits. It stays on, so that lifting them does not break producers that
         /// send keys.
-        Keys = "laneway.keys", (3, "limits");
-        DeadLetterOnExpiry = "laneway.deadLetterOnExpiry", (3, "deadLetterOnExpiry");
+        Keys = "laneway.keys";
+        DeadLetterOnExpiry = "laneway.deadLetterOnExpiry";
         /// Like `DeadLetterOnExpiry`, but a message whose own time to live ends is still dropped.
-        DeadLetterOnRetention = "laneway.deadLetterOnRetention", (7, "deadLetterOnRetention");
+        DeadLetterOnRetention = "laneway.deadLetterOnRetention";
         /// A standard queue takes groups without a limit for each.
-        FairGroups = "laneway.fairGroups", (7, "fairGroups");
+        FairGroups = "laneway.fairGroups";
         /// A tenant has the same slot in each such queue of the project. Only the queue's creation sets it.
-        SharedTenantSlots = "laneway.sharedTenantSlots", (8, "shared slots of tenants");
+        SharedTenantSlots = "laneway.sharedTenantSlots";
         /// The broker created the queue, for another queue's failed jobs.
-        KeepsDeadJobs = "laneway.keepsDeadJobs", (9, "a queue for failed jobs");
+        KeepsDeadJobs = "laneway.keepsDeadJobs";
         /// A user took such a queue over without naming a retention, so it has kept the broker's.
-        InheritedRetention = "laneway.inheritedRetention", (9, "a queue for failed jobs");
-        Encrypted = "laneway.encrypted", (3, "encryptionEnabled");
+        InheritedRetention = "laneway.inheritedRetention";
+        Encrypted = "laneway.encrypted";
         /// The queue has had a message with a priority. It stays on.
-        Priorities = "laneway.priorities", (3, "priority");
+        Priorities = "laneway.priorities";
         /// The queue has had a job with a chosen id in its group's slot, and not in the id's. It stays on.
-        GroupedChosenIds = "laneway.groupedChosenIds", (10, "a jobId with a groupId");
+        GroupedChosenIds = "laneway.groupedChosenIds";
     }
 }
 
@@ -162,14 +163,6 @@ impl QueuePatch {
     pub fn flag(&self, flag: Flag) -> Option<bool> {
         self.metadata.get(flag.key()).map(Option::is_some)
     }
-
-    /// The feature level and the name of each setting that the patch gives a value. Removing one needs no
-    /// level.
-    pub fn required_levels(&self) -> Vec<(u16, &'static str)> {
-        let is_set = |key: &str| self.metadata.get(key).is_some_and(Option::is_some);
-        let rows = LEVELS.iter().filter(|(key, _)| is_set(key));
-        rows.map(|(_, level)| *level).collect()
-    }
 }
 
 #[cfg(test)]
@@ -177,7 +170,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::messages::limits::Limit;
 
     fn read<T: SettingValue>(setting: Setting<T>, text: &str) -> Option<T> {
         let mut patch = QueuePatch::default();
@@ -187,8 +179,8 @@ mod tests {
 
     #[test]
     fn keys_are_distinct_and_reserved() {
-        let keys: BTreeSet<_> = LEVELS.iter().map(|(key, _)| *key).collect();
-        assert_eq!(keys.len(), LEVELS.len());
+        let keys: BTreeSet<_> = KEYS.iter().collect();
+        assert_eq!(keys.len(), KEYS.len());
         assert!(keys.iter().all(|key| key.starts_with("laneway.")));
     }
 
@@ -212,17 +204,5 @@ mod tests {
         assert_eq!(counts, [Some(0), None, None, None]);
         let parks = ["park", "Park", "true"].map(|text| read(Setting::ON_EXHAUSTED, text).is_some());
         assert_eq!(parks, [true, false, false]);
-    }
-
-    #[test]
-    fn only_giving_a_value_needs_a_level() {
-        let mut patch = QueuePatch::default();
-        patch.set_limits(Limit::default(), None);
-        patch.set_flag(Flag::Encrypted, false);
-        patch.set_parks(false);
-        assert_eq!(patch.required_levels(), []);
-        patch.set(Setting::KEY_IN_FLIGHT_MAX, Some(1));
-        patch.set_flag(Flag::Encrypted, true);
-        assert_eq!(patch.required_levels(), [(3, "limits"), (3, "encryptionEnabled")]);
     }
 }

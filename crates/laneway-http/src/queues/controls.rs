@@ -1,9 +1,9 @@
-//! The settings that need a feature level: parking, limits, expiry and encryption.
+//! The settings for parking, limits, expiry and encryption.
 
 use laneway_node::access::Permission;
 use laneway_node::internal::{ControlCounts, Flag, Limit, Rate, Setting};
 use laneway_node::messages::{Queue, QueuePatch, QueueType};
-use laneway_node::{ErrorClass, FeatureLevel, RequestError};
+use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::Given;
 use laneway_wire::queues::{self as wire, OnExhausted};
 
@@ -12,7 +12,7 @@ use crate::error::ApiError;
 
 const IN_FLIGHT_MAX: u32 = 1_000_000;
 
-pub(super) async fn write(
+pub(super) fn write(
     call: &Call,
     spec: &wire::QueueSettings,
     current: Option<&Queue>,
@@ -60,7 +60,6 @@ pub(super) async fn write(
     if !spec.expires_after.is_absent() {
         patch.set(Setting::EXPIRES_AFTER, spec.expires_after.clone().value());
     }
-    require_levels(call, patch).await?;
     if spec.encryption_enabled == Some(true) && !call.messages().can_encrypt() {
         let message =
             "encryptionEnabled needs the same encryption_key_file on every node; nothing was changed"
@@ -72,7 +71,6 @@ pub(super) async fn write(
         }
         .into());
     }
-    // `check` asks for the level of parking, once it has found that the queue can park.
     if let Some(option) = spec.on_exhausted {
         patch.set_parks(option == OnExhausted::Park);
     }
@@ -92,13 +90,6 @@ fn check_expiry(call: &Call, queue: &Queue, seconds: u32) -> Result<(), ApiError
             "a new or shorter expiresAfter can delete the queue: {denied}"
         ))
     })
-}
-
-async fn require_levels(call: &Call, patch: &QueuePatch) -> Result<(), ApiError> {
-    for (level, name) in patch.required_levels() {
-        call.gateway.node.require_level(FeatureLevel(level), name).await?;
-    }
-    Ok(())
 }
 
 pub(super) fn limit(
@@ -133,8 +124,7 @@ pub(super) fn limit(
 }
 
 /// Rejects switching a setting on where it would have no effect. `current` is `None` for a new queue.
-pub(super) async fn check(
-    call: &Call,
+pub(super) fn check(
     patch: &QueuePatch,
     queue_type: QueueType,
     current: Option<&Queue>,
@@ -161,7 +151,7 @@ pub(super) async fn check(
         _ if (will_park, will_expire) == (Some(true), Some(true)) => {
             "deadLetterOnExpiry cannot be combined with onExhausted park"
         }
-        _ => return require_levels(call, patch).await,
+        _ => return Ok(()),
     };
     Err(ApiError::bad_request(problem))
 }

@@ -59,7 +59,7 @@ pub(super) async fn new_queue(
         settings: patch(call, body, queue_type, None).await?,
         ..NewQueue::default()
     };
-    controls::check(call, &new.settings, queue_type, None).await?;
+    controls::check(&new.settings, queue_type, None)?;
     Ok(new)
 }
 
@@ -104,7 +104,7 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
         ));
     }
     let patch = patch(&call, &body, current.queue_type, Some(&current)).await?;
-    controls::check(&call, &patch, current.queue_type, Some(&current)).await?;
+    controls::check(&patch, current.queue_type, Some(&current))?;
     let updated = call.messages().update_queue(&queue, patch).await?;
     Ok(respond(&call, StatusCode::OK, updated).await)
 }
@@ -170,7 +170,7 @@ async fn patch(
         retry: (!body.retry.is_absent()).then(|| body.retry.clone().value().map(retry_policy)),
         ..QueuePatch::default()
     };
-    controls::write(call, body, current, &mut patch).await?;
+    controls::write(call, body, current, &mut patch)?;
     sqs::settings::write(body, kind == QueueType::Fifo, current, &mut patch)
         .map_err(ApiError::bad_request)?;
     Ok(patch)

@@ -112,7 +112,7 @@ async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Resp
     if failover::fails_fast(gateway, route, request.headers()) {
         return Box::pin(failover::reject_without_quorum(request)).await;
     }
-    // A node with an empty catalog would deny that queues exist, and act as at level 1.
+    // A node with an empty catalog would deny that queues exist.
     if !essential::passes_fence(route)
         && let Err(error) = gateway.node.require_catalog().await
     {
