@@ -67,9 +67,6 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 /// With fewer voters, a group has no quorum while one of them copies its data again.
 pub(crate) const VOTERS_MIN: usize = 3;
 
-/// Holds the smallest voter count among this node's groups when it last ran.
-pub(crate) const VOTERS_FILE: &str = "voter-count";
-
 /// Membership, leadership balance and health of this node within its cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {

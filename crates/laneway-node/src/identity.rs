@@ -12,6 +12,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Locked by the process that has the data directory.
 pub(crate) const LOCK_FILE: &str = "lock";
 
+/// Holds the smallest voter count among this node's groups when it last ran.
+pub(crate) const VOTERS_FILE: &str = "voter-count";
+
 const HEADER_PREFIX: &str = "laneway-identity ";
 
 /// The format version of this file. Raising it prevents rollback, so new data formats take a feature level

@@ -17,10 +17,10 @@ fn encode(level: FeatureLevel) -> String {
     format!("{level}\nsum {:016x}\n", xxh3_64(&level.0.to_le_bytes()))
 }
 
-/// A missing file means the base level. Corruption is `InvalidData`.
-pub(crate) fn read(vfs: &dyn Vfs, dir: &Path) -> io::Result<FeatureLevel> {
+/// `None` if there is no file. Corruption is `InvalidData`.
+pub(crate) fn read(vfs: &dyn Vfs, dir: &Path) -> io::Result<Option<FeatureLevel>> {
     let bytes = match vfs.read(&dir.join(LEVEL_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(FeatureLevel::BASE),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         bytes => bytes?,
     };
     let text = String::from_utf8_lossy(&bytes);
@@ -28,13 +28,14 @@ pub(crate) fn read(vfs: &dyn Vfs, dir: &Path) -> io::Result<FeatureLevel> {
     level
         .map(FeatureLevel)
         .filter(|level| encode(*level) == text)
+        .map(Some)
         .ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 /// Durably raises the level to at least `level`, and returns the stored level.
 pub(crate) fn raise(vfs: &dyn Vfs, dir: &Path, level: FeatureLevel) -> io::Result<FeatureLevel> {
     let stored = read(vfs, dir)?;
-    if level > stored {
+    if Some(level) > stored {
         write_whole(
             vfs,
             dir,
@@ -42,12 +43,12 @@ pub(crate) fn raise(vfs: &dyn Vfs, dir: &Path, level: FeatureLevel) -> io::Resul
             encode(level).as_bytes(),
             failpoint::IDENTITY,
         )?;
-    } else if level > FeatureLevel::BASE {
+    } else {
         // An earlier attempt may have failed between its rename and its sync.
         vfs.sync_dir(dir)?;
         failpoint::hit("fence-synced");
     }
-    Ok(stored.max(level))
+    Ok(stored.map_or(level, |stored| stored.max(level)))
 }
 
 #[cfg(test)]
@@ -59,15 +60,15 @@ mod tests {
     #[test]
     fn level_only_rises_and_corruption_is_detected() {
         let dir = tempfile::tempdir().unwrap();
-        for (level, stored) in [(1, 1), (3, 3), (2, 3)] {
+        for (level, stored) in [(11, 11), (13, 13), (12, 13)] {
             assert_eq!(
                 raise(&RealVfs, dir.path(), FeatureLevel(level)).unwrap().0,
                 stored
             );
-            assert_eq!(read(&RealVfs, dir.path()).unwrap().0, stored);
+            assert_eq!(read(&RealVfs, dir.path()).unwrap(), Some(FeatureLevel(stored)));
         }
-        let changed = encode(FeatureLevel(3)).replacen('3', "1", 1);
-        for text in ["", "3\n", &changed] {
+        let changed = encode(FeatureLevel(13)).replacen('3', "1", 1);
+        for text in ["", "13\n", &changed] {
             std::fs::write(dir.path().join(LEVEL_FILE), text).unwrap();
             assert_eq!(
                 read(&RealVfs, dir.path()).unwrap_err().kind(),

@@ -17,6 +17,7 @@
 //! - `cluster`: bootstrap, membership and leadership balance.
 //! - `waiting` and [`budget`]: long polls, and memory for responses.
 //! - `routing`: slots to partitions, partitions to leaders, peer liveness.
+//! - `migrate`: brings the data of older releases up to the lowest feature level.
 //! - `background`: runs and supervises every background task.
 //! - `runtime`: the Tokio runtime of a serving node.
 //! - `local_node` and `memory`: this node's identity, and its memory account.
@@ -48,6 +49,7 @@ mod level_file;
 mod local_node;
 pub mod memory;
 pub mod messages;
+mod migrate;
 mod node;
 mod options;
 mod pacing;
@@ -81,6 +83,7 @@ pub use laneway_replica::spans;
 pub use laneway_storage::TooNew;
 #[cfg(feature = "failpoints")]
 pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};
+pub use migrate::PeerBelowFloor;
 pub use node::{Node, Recovered, StartError};
 pub use options::{
     EncryptionKey, NAMES_BYTES_MAX, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX,

@@ -14,14 +14,18 @@ use crate::identity::{Identity, IdentityError, write_whole};
 #[derive(Debug)]
 pub(crate) struct LocalNode {
     identity: Mutex<Identity>,
-    /// Serializes writes of the feature level.
-    pinning: Mutex<()>,
+    /// The level that this process has stored in the level file. The lock serializes those writes.
+    pinned: Mutex<Option<FeatureLevel>>,
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     fingerprint: u64,
     /// Random for each start.
     process: u64,
     has_data_aside: bool,
+    /// This process has made the data directory.
+    pub(crate) started_empty: bool,
+    /// Held while this node migrates the catalog.
+    pub(crate) migrating: tokio::sync::Mutex<()>,
 }
 
 impl LocalNode {
@@ -31,15 +35,18 @@ impl LocalNode {
         dir: PathBuf,
         fingerprint: u64,
         has_data_aside: bool,
+        started_empty: bool,
     ) -> Self {
         Self {
             identity: Mutex::new(identity),
-            pinning: Mutex::default(),
+            pinned: Mutex::default(),
             vfs,
             dir,
             fingerprint,
             process: rand::random(),
             has_data_aside,
+            started_empty,
+            migrating: tokio::sync::Mutex::default(),
         }
     }
 
@@ -80,8 +87,11 @@ impl LocalNode {
 
     /// See [`crate::level_file::raise`]. Blocking.
     pub(crate) fn pin_level(&self, level: FeatureLevel) -> std::io::Result<FeatureLevel> {
-        let _writing = self.pinning.lock();
-        crate::level_file::raise(&*self.vfs, &self.dir, level)
+        let mut pinned = self.pinned.lock();
+        match *pinned {
+            Some(pinned) if pinned >= level => Ok(pinned),
+            _ => Ok(*pinned.insert(crate::level_file::raise(&*self.vfs, &self.dir, level)?)),
+        }
     }
 
     /// Durably joins `cluster_id`. Only a founder gives `voters`. Returns false if the node belongs to

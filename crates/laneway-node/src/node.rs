@@ -12,11 +12,13 @@ mod load;
 mod monitoring;
 mod operations;
 mod pages;
+mod previous;
 pub(crate) mod routing;
 mod start;
 mod status;
 mod verbs;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
@@ -84,6 +86,8 @@ pub(crate) struct Inner {
     history: History,
     inspector: Inspector,
     background: Runner,
+    /// When they were last asked, all members supported a higher feature level than the cluster had.
+    members_offer_more: AtomicBool,
     /// Set only under `laneway dev`.
     dev: OnceLock<Arc<crate::dev::Link>>,
     /// Held until the node has stopped.
@@ -216,7 +220,7 @@ impl Node {
                 },
             );
         }
-        runner.spawn(Task::FeatureLevel, &inner.router, Router::follow_level);
+        runner.spawn(Task::FeatureLevel, self, Self::watch_level);
         runner.spawn(Task::MemoryReports, &inner.router, Router::report_full_memory);
         runner.spawn(Task::NodeHistory, self, keep_history);
         runner.spawn(Task::QueueHistory, self, Self::keep_queue_history);

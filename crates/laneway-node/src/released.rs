@@ -124,7 +124,7 @@ pub fn restore(backup: impl Read, options: &NodeOptions) -> Result<BackupSummary
     restore_on(Arc::new(RealVfs), backup, &options.clone().into(), || Ok(()))
 }
 
-impl<'a> Recovery<'a> {
+impl<'a> Recovery {
     /// Locks the data directory and replays it in memory. Blocking.
     pub fn inspect(options: &'a NodeOptions) -> Result<Self, OfflineError> {
         Self::inspect_on(Arc::new(RealVfs), &options.clone().into())

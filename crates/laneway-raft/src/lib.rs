@@ -66,5 +66,6 @@ pub use offload::{offload, offload_future};
 pub use peer::{
     FeatureLevel, GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerListener, PeerOptions,
     PeerService, PeerStream, PeerTransport, PeerView, Peers, SecuredStream, TcpTransport, check_peer_bytes,
+    greet,
 };
 pub use snapshot::{SNAPSHOT_CHUNK_BYTES_MAX, SnapshotPart, SnapshotStore};

@@ -15,6 +15,7 @@ mod connect;
 mod fence;
 mod foreign;
 mod frame;
+mod greeting;
 mod handshake;
 mod keepalive;
 mod limiter;
@@ -50,6 +51,7 @@ use admission::Caller;
 pub use check::check_peer_bytes;
 pub use foreign::ForeignCluster;
 pub(crate) use frame::transfer_time;
+pub use greeting::greet;
 use handshake::Class;
 pub use handshake::NodeIntroduction;
 use link::Link;
@@ -176,7 +178,7 @@ impl Peers {
             transport,
             options,
             service,
-            FeatureLevel::BASE..=FeatureLevel::LATEST,
+            FeatureLevel::FLOOR..=FeatureLevel::LATEST,
         )
         .await
     }

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use laneway_core::catalog::CatalogMachine;
-use laneway_core::registry::tables;
+use bytes::Bytes;
+use laneway_core::catalog::{CatalogCommand, CatalogMachine};
+use laneway_core::registry::{Write, tables};
 use laneway_raft::FeatureLevel;
 
 /// The key of the level's entry in its table. Binaries of every level can read a registry entry.
@@ -13,13 +14,14 @@ pub const LEVEL_KEY: u128 = 0;
 const UNKNOWN: u16 = 0;
 
 /// A level that the cluster has committed. It only rises, and may lag behind the catalog's leader.
+/// A level below the floor counts as the floor.
 ///
 /// The level in the data directory and in the handshake is written before the commit, so it never sets this.
 #[derive(Debug, Default)]
 pub struct ClusterLevel(AtomicU16);
 
 impl ClusterLevel {
-    /// `None` until this node has seen a level, as with an empty catalog. That does not mean level 1.
+    /// `None` until this node has seen a level, as with an empty catalog. The cluster may then be at any.
     pub fn get(&self) -> Option<FeatureLevel> {
         let level = self.0.load(Ordering::Acquire);
         (level != UNKNOWN).then_some(FeatureLevel(level))
@@ -27,12 +29,24 @@ impl ClusterLevel {
 
     /// Whether the cluster is known to be at `level` or above, so that its forms may be used.
     pub fn allows(&self, level: FeatureLevel) -> bool {
-        self.get().is_some_and(|known| known >= level)
+        self.get().unwrap_or(FeatureLevel::FLOOR) >= level
     }
 
     /// Records a committed level. A lower one than the known level changes nothing.
     pub fn raise(&self, level: FeatureLevel) {
-        self.0.fetch_max(level.0, Ordering::AcqRel);
+        self.0
+            .fetch_max(level.max(FeatureLevel::FLOOR).0, Ordering::AcqRel);
+    }
+
+    /// The command that stores `level`, if the stored one is still `stored`: see [`stored_level`].
+    pub fn command(level: FeatureLevel, stored: Option<(FeatureLevel, u64)>) -> CatalogCommand {
+        CatalogCommand::Registry(Write {
+            table: tables::FEATURE_LEVEL,
+            key: LEVEL_KEY,
+            value: Some(Bytes::copy_from_slice(&level.0.to_le_bytes())),
+            if_revision: Some(stored.map_or(0, |(_, revision)| revision)),
+            ttl_seconds: None,
+        })
     }
 
     pub(crate) fn read_from(&self, catalog: &CatalogMachine) {
@@ -58,13 +72,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_starts_unknown_and_only_rises() {
+    fn level_starts_unknown_and_only_rises_from_the_floor() {
         let level = ClusterLevel::default();
         assert_eq!(level.get(), None);
-        assert!(!level.allows(FeatureLevel::BASE));
-        level.raise(FeatureLevel::RELEASE_0_8);
-        level.raise(FeatureLevel::RELEASE_0_7);
-        assert_eq!(level.get(), Some(FeatureLevel::RELEASE_0_8));
-        assert!(level.allows(FeatureLevel::RELEASE_0_8) && !level.allows(FeatureLevel::RELEASE_0_9));
+        assert!(level.allows(FeatureLevel::FLOOR) && !level.allows(FeatureLevel::LATEST));
+        level.raise(FeatureLevel(FeatureLevel::FLOOR.0 - 1));
+        assert_eq!(level.get(), Some(FeatureLevel::FLOOR));
+        level.raise(FeatureLevel::LATEST);
+        level.raise(FeatureLevel::FLOOR);
+        assert_eq!(level.get(), Some(FeatureLevel::LATEST));
+        assert!(level.allows(FeatureLevel::LATEST));
     }
 }

@@ -189,7 +189,7 @@ pub(crate) fn recover(args: RecoverArgs) -> Result<()> {
     print_next_steps(&config)
 }
 
-fn print_report(recovery: &Recovery<'_>) -> io::Result<()> {
+fn print_report(recovery: &Recovery) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "PARTITION  LAST WRITE ON THIS NODE   OPEN TRANSACTIONS")?;
     for state in &recovery.partitions {

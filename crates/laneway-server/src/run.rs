@@ -26,7 +26,6 @@ use self::files::Sockets;
 use crate::config::{DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::otlp::Exporter;
 use crate::platform;
-pub use crate::released::run;
 use crate::reload::Reloader;
 use crate::tyo::TyoListener;
 
@@ -165,6 +164,7 @@ async fn serve(
     }
     if let Some(link) = dev {
         node.attach_dev(link).await;
+        finalize_dev(&node, setup.node.peers.is_none()).await;
     }
     // Before any client is served or webhook is called, because a standby may have been promoted meanwhile.
     let archiver = start_archiver(chain, &setup, &node).await;
@@ -234,6 +234,26 @@ async fn until_stopped(
 
 /// A development broker is often off for weeks. A clock in the wrong year is still ignored.
 const DEV_CLOCK_JUMP_MS_MAX: u64 = 90 * 86_400_000;
+
+/// Between attempts to finalize, which fail until all nodes of `laneway dev` run.
+const DEV_FINALIZE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Development data needs no rollback, so it gets this release's features at once. A single node has them
+/// before it serves.
+async fn finalize_dev(node: &Node, is_alone: bool) {
+    let is_done = async |node: &Node| {
+        node.feature_level() >= node.feature_level_max() || node.finalize_upgrade().await.is_ok()
+    };
+    if is_alone && is_done(node).await {
+        return;
+    }
+    let node = node.clone();
+    tokio::spawn(async move {
+        while !is_done(&node).await {
+            tokio::time::sleep(DEV_FINALIZE_PAUSE).await;
+        }
+    });
+}
 
 /// Under `laneway dev`, connects to the controller and takes the clock's offset from it.
 async fn connect_dev(setup: &mut Setup) -> Result<Option<Arc<Link>>> {

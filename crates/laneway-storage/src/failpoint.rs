@@ -82,6 +82,8 @@ const SINGLE: &[&str] = &[
     "fence-synced",
     "index-unlisted-removed",
     "log-restarted",
+    "migrate-committed",
+    "migrate-inherited",
     "newest-created",
     "newest-dir-synced",
     "newest-renamed",

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::tables;
 use laneway_core::time::WallTime;
-use laneway_raft::{FeatureLevel, Peers};
+use laneway_raft::Peers;
 use laneway_replica::clock::Clock;
 use laneway_replica::internal::{Fence, Shipped};
 use laneway_storage::wal::WalEntry;
@@ -141,10 +141,6 @@ impl Archiving {
         self.cluster.lacks_archive.store(!is_reachable, Ordering::Relaxed);
     }
 
-    pub fn has_feature_level(&self) -> bool {
-        self.router.feature_level() >= FeatureLevel::RELEASE_0_4
-    }
-
     /// The newest report that this node has.
     pub fn report(&self) -> ArchiveReport {
         self.report.lock().clone()
@@ -193,8 +189,8 @@ impl Archiving {
     /// Copies the report of the catalog's leader. Returns false if there is none to be had.
     pub fn copy_report(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            if self.leads() || !self.has_feature_level() {
-                return self.leads();
+            if self.leads() {
+                return true;
             }
             let read = self
                 .router

@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::registry::{Write, tables};
-use laneway_raft::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::archive::Archiving;
@@ -22,9 +21,9 @@ impl Archiving {
         self.own_revision(url_key(url)).is_some()
     }
 
-    /// Records that `url` holds this cluster's archive. Below feature level 5 it does nothing.
+    /// Records that `url` holds this cluster's archive.
     pub fn remember_archive(&self, url: &str) -> BoxFuture<'_, Result<(), RequestError>> {
-        let is_due = !self.has_archived_at(url) && self.router.feature_level() >= FeatureLevel::RELEASE_0_5;
+        let is_due = !self.has_archived_at(url);
         let key = url_key(url);
         Box::pin(async move {
             if is_due {
@@ -38,8 +37,6 @@ impl Archiving {
     /// one.
     pub fn request_base(&self, start_over: bool) -> BoxFuture<'_, Result<(), RequestError>> {
         Box::pin(async move {
-            let level = FeatureLevel::RELEASE_0_5;
-            self.router.require_level(level, "requesting a base").await?;
             if start_over {
                 let registry = self.registry();
                 registry.sync(tables::ARCHIVE).await?;

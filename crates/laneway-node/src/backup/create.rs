@@ -9,7 +9,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::tables;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_storage::backup::{BackupEncoder, BackupHeader, Record};
 use serde::{Deserialize, Serialize};
@@ -61,8 +60,7 @@ impl Backup {
             partitions: router.at_group(PartitionId::CATALOG, StableCount).await?,
             settings: replay_settings(identity.partitions, &router.replicas.limits),
         };
-        // Release 0.2 restores no backup with a setting that it does not know.
-        if is_authenticated && router.feature_level() >= FeatureLevel::RELEASE_0_3 {
+        if is_authenticated {
             header.settings.push((AUTHENTICATION.to_owned(), 1));
         }
         let opening: Vec<_> = header
@@ -89,9 +87,7 @@ impl Backup {
         };
         registry.sync(tables::FEATURE_LEVEL).await?;
         let level = router.feature_level();
-        if level >= FeatureLevel::RELEASE_0_4 {
-            header.settings.push((FEATURE_LEVEL.to_owned(), level.0.into()));
-        }
+        header.settings.push((FEATURE_LEVEL.to_owned(), level.0.into()));
         let (sender, chunks) = mpsc::channel(RECORDS_MAX);
         let mut writer = Writer {
             sender,

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::{CatalogVersion, QueueId};
 use laneway_core::registry::{Write, tables};
-use laneway_raft::{FeatureLevel, run_blocking};
+use laneway_raft::run_blocking;
 use laneway_replica::internal::Fence;
 use laneway_storage::failpoint;
 use tokio::sync::watch;
@@ -138,8 +138,6 @@ impl Archiving {
     /// Stops serving, and returns once the last point is in the archive. It can be repeated.
     pub fn hand_over(&self) -> BoxFuture<'_, Result<(), HandOverError>> {
         Box::pin(async move {
-            let level = FeatureLevel::RELEASE_0_4;
-            self.router.require_level(level, "a hand-over").await?;
             let row = self.unless_superseded().await?;
             if matches!(row.fence, None | Some(Fence::Resuming)) {
                 self.check_can_ship().await?;

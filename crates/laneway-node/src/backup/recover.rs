@@ -1,28 +1,26 @@
 //! Turns the survivor of a lost quorum into a new cluster.
 
 use std::io;
-use std::marker::PhantomData;
 use std::sync::Arc;
 
-use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogMachine, CatalogReply};
+use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogMachine};
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::messages::{AdminAction, AdminCommand, QueueAction};
 use laneway_core::slots::SlotTable;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_raft::offline::force_sole_voter;
 use laneway_replica::catalog::stored_growth;
 use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::Wal;
 
 use super::offline::{DataDir, OfflineError, PartitionState, lock};
-use crate::cluster::{VOTERS_FILE, corruption, recovery};
-use crate::identity::Identity;
+use crate::cluster::{corruption, recovery};
+use crate::identity::{Identity, VOTERS_FILE};
+use crate::migrate;
 use crate::options::NodeConfig;
 
 /// What a stopped node holds. Its data changes only in [`Recovery::commit`].
 #[derive(Debug)]
-pub struct Recovery<'a> {
+pub struct Recovery {
     pub partitions: Vec<PartitionState>,
     /// The time of the catalog's last entry; 0 if it has none.
     pub catalog_last_write: WallTime,
@@ -30,21 +28,17 @@ pub struct Recovery<'a> {
     pub catalog_changes_lost: u64,
     identity: Identity,
     repair: CatalogEntry,
-    /// Whether the feature level allows the recovery commands.
-    can_repair: bool,
     data: DataDir,
     _lock: Box<dyn VfsLock>,
-    /// The type was released with a lifetime.
-    _lifetime: PhantomData<&'a ()>,
 }
 
-impl Recovery<'_> {
+impl Recovery {
     /// Locks the data directory and replays it in memory. Blocking.
     pub fn inspect_on(vfs: Arc<dyn Vfs>, config: &NodeConfig) -> Result<Self, OfflineError> {
         let identity = read_identity(&*vfs, config)?;
         let lock = lock(&*vfs, &config.data_dir)?;
         let data = DataDir::open(vfs, config)?;
-        let mut catalog = data.replay_catalog()?;
+        let catalog = data.replay_catalog()?;
         let count = stored_growth(&catalog).map_or(identity.partitions, |growth| growth.count);
         let ids = (0..count).map(PartitionId);
         let mut missing = Vec::new();
@@ -70,24 +64,17 @@ impl Recovery<'_> {
             .iter()
             .map(|state| state.catalog_version)
             .fold(catalog.version(), Ord::max);
-        let can_repair = crate::level_file::read(&*data.vfs, &config.data_dir)? >= FeatureLevel::RELEASE_0_3;
         Ok(Self {
             catalog_last_write: catalog.stamps().wall,
             catalog_changes_lost: newest.0 - catalog.version().0,
             repair: CatalogEntry {
                 stamps: catalog.stamps(),
-                commands: if can_repair {
-                    vec![repair(&catalog, &partitions, newest)]
-                } else {
-                    [skip_versions(&mut catalog, newest)?, cancel_redrives(&catalog)].concat()
-                },
+                commands: vec![repair(&catalog, &partitions, newest)],
             },
             partitions,
-            can_repair,
             identity,
             data,
             _lock: lock,
-            _lifetime: PhantomData,
         })
     }
 
@@ -100,6 +87,7 @@ impl Recovery<'_> {
     /// repeated. Blocking.
     pub fn commit(self) -> Result<(), OfflineError> {
         let (vfs, dir) = (&*self.data.vfs, &self.data.config.data_dir);
+        migrate::pin_floor(vfs, dir)?;
         // With this file, corrupt data would be moved aside in the hope that peers have a copy.
         if vfs.exists(&dir.join(VOTERS_FILE))? {
             vfs.remove(&dir.join(VOTERS_FILE))?;
@@ -111,7 +99,7 @@ impl Recovery<'_> {
             ..self.identity
         };
         identity.write(vfs, dir).map_err(io::Error::other)?;
-        for state in self.partitions.iter().filter(|_| self.can_repair) {
+        for state in &self.partitions {
             let skip = Some(recovery::skip_ids_entry());
             force_sole_voter(&self.data.wal, state.partition, identity.raft_id(), skip)?;
         }
@@ -163,7 +151,8 @@ fn read_identity(vfs: &dyn Vfs, config: &NodeConfig) -> Result<Identity, Offline
     Ok(identity)
 }
 
-/// Does what [`skip_versions`] does, and also undoes the lost changes of the queues that remain.
+/// Takes the catalog past `newest`, since partitions ignore a change whose version they have seen. It also
+/// removes the lost queues from the partitions, and undoes the lost changes of those that remain.
 fn repair(catalog: &CatalogMachine, partitions: &[PartitionState], newest: CatalogVersion) -> CatalogCommand {
     let deleted = partitions.iter().flat_map(|state| &state.deleted_queues).copied();
     CatalogCommand::Repair {
@@ -173,51 +162,8 @@ fn repair(catalog: &CatalogMachine, partitions: &[PartitionState], newest: Catal
     }
 }
 
-/// Below feature level 3, a partition that went back in time would use the numbers of its batches again.
-fn cancel_redrives(catalog: &CatalogMachine) -> Vec<CatalogCommand> {
-    let running = catalog.messages().queues().filter_map(|queue| {
-        let cancel = QueueAction::CancelRedrive(queue.redrive?.id);
-        Some(CatalogCommand::Messages(Box::new(AdminCommand {
-            idempotency: None,
-            action: AdminAction::Change(queue.queue_id(), cancel),
-        })))
-    });
-    running.collect()
-}
-
-/// Commands that take the catalog past `newest`, since partitions ignore a change whose version they have
-/// seen.
-///
-/// A queue's id is the version that created it. So creating a queue for each lost version and deleting them
-/// all also removes the lost queues from the partitions, where a new queue would otherwise inherit their
-/// messages.
-fn skip_versions(
-    catalog: &mut CatalogMachine,
-    newest: CatalogVersion,
-) -> Result<Vec<CatalogCommand>, OfflineError> {
-    let (mut creations, mut deletions) = (Vec::new(), Vec::new());
-    while catalog.version() < newest {
-        let name = format!("recovery-{:032x}", rand::random::<u128>());
-        let create = CatalogCommand::CreateQueue {
-            name: name.clone(),
-            listed: false,
-        };
-        if matches!(catalog.apply(create.clone()), CatalogReply::Refused(_)) {
-            return Err(OfflineError::Rejected(
-                "the catalog is full: raise limits.queues_max".to_owned(),
-            ));
-        }
-        creations.push(create);
-        deletions.push(CatalogCommand::DeleteQueue { name });
-    }
-    creations.append(&mut deletions);
-    Ok(creations)
-}
-
 #[cfg(test)]
 mod tests {
-    use laneway_core::catalog::{CatalogChange, CatalogLimits};
-
     use super::*;
 
     #[test]
@@ -225,24 +171,5 @@ mod tests {
         let (before, after) = (SlotTable::new(1, 1), SlotTable::new(1, 2));
         assert!(splits_agree(&before, &[0]) && splits_agree(&after, &[2, 2]));
         assert!(!splits_agree(&before, &[2]) && !splits_agree(&after, &[0, 2]));
-    }
-
-    #[test]
-    fn partition_ahead_of_the_catalog_deletes_the_lost_queues() {
-        let new = || CatalogMachine::new(CatalogLimits::default());
-        assert!(skip_versions(&mut new(), CatalogVersion(0)).unwrap().is_empty());
-        let mut catalog = new();
-        for command in skip_versions(&mut new(), CatalogVersion(3)).unwrap() {
-            catalog.apply(command);
-        }
-        let deleted = catalog
-            .changes_since(CatalogVersion(3))
-            .into_iter()
-            .map(|change| match change {
-                CatalogChange::DeleteQueue(delete) => delete.queue.0,
-                other => panic!("{other:?}"),
-            });
-        assert_eq!(deleted.collect::<Vec<_>>(), [1, 2, 3]);
-        assert_eq!(catalog.queues().count(), 0);
     }
 }

@@ -341,7 +341,7 @@ impl Cluster {
     /// Saves the smallest voter count, which tells the next start whether peers can replace damaged data.
     /// Blocking.
     fn save_voter_count(&self, vfs: &dyn Vfs, voters: usize) -> std::io::Result<()> {
-        let file = self.replicas.data_dir.join(super::VOTERS_FILE);
+        let file = self.replicas.data_dir.join(crate::identity::VOTERS_FILE);
         let text = format!("{voters}\n");
         write_whole(
             vfs,

@@ -1,15 +1,26 @@
 //! Rolling upgrades: the public side of `routing::features`.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use laneway_core::registry::tables;
 use laneway_core::settings::QueueRow;
 use laneway_raft::FeatureLevel;
+use tokio::time::{Instant, sleep};
 
 use super::Node;
 use crate::api::{FeatureSupport, RequestError};
-use crate::routing::features::{RaiseLevel, inherited, known_level};
+use crate::migrate::inherited;
+use crate::routing::features::{RaiseLevel, known_level};
+
+/// How often a node asks the members what they support, while the cluster is below its highest level.
+const SUPPORT_POLL: Duration = Duration::from_secs(2);
+
+/// How often the log repeats that `finalize` is due.
+const REMINDER_INTERVAL: Duration = Duration::from_hours(6);
 
 impl Node {
-    /// The cluster's feature level, as far as this node knows. It is level 1 until the node knows one.
+    /// The cluster's feature level, as far as this node knows. It is the floor until the node knows one.
     pub fn feature_level(&self) -> FeatureLevel {
         self.inner.router.feature_level()
     }
@@ -19,9 +30,10 @@ impl Node {
         known_level(&self.inner.replicas).ok()
     }
 
-    /// The level to tell clients. If this node knows none, it is the most likely one.
+    /// The level to tell clients. A node that knows none reports its highest: if that is too high, a request
+    /// is rejected instead of being stored with less.
     pub fn presumed_feature_level(&self) -> FeatureLevel {
-        self.inner.router.presumed_level()
+        self.known_feature_level().unwrap_or(self.feature_level_max())
     }
 
     /// Fails as `Unavailable` if this node has not read the catalog yet, and cannot do so now.
@@ -44,7 +56,7 @@ impl Node {
         Box::pin(self.inner.router.has_level(level)).await
     }
 
-    /// Whether the queue's `maxWaitTimeSeconds` has no effect, because it was stored below feature level 3.
+    /// Whether the queue's `maxWaitTimeSeconds` has no effect, because it is from before release 0.3.
     pub fn is_max_wait_inert(&self, queue: &QueueRow) -> bool {
         inherited::is_max_wait_inert(&self.inner.replicas.catalog.machine(), queue)
     }
@@ -57,11 +69,45 @@ impl Node {
 
     /// What each member supports, or why it did not respond.
     pub async fn feature_support(&self) -> Vec<(u16, Result<FeatureSupport, String>)> {
-        self.inner.router.pin_members(FeatureLevel::BASE).await
+        self.inner.router.pin_members(FeatureLevel::FLOOR).await
     }
 
     /// Raises the cluster to its members' highest level, which ends rollback. Needs every member. Idempotent.
     pub async fn finalize_upgrade(&self) -> Result<FeatureLevel, RequestError> {
         self.inner.router.raise_level(RaiseLevel::Finalize).await
+    }
+
+    /// Whether every member runs and supports a higher level than the cluster has. It makes no call, and may
+    /// be a few seconds old.
+    pub fn is_finalize_due(&self) -> bool {
+        self.feature_level() < self.feature_level_max()
+            && self.inner.members_offer_more.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn watch_level(self) {
+        tokio::join!(self.inner.router.follow_level(), self.remind_of_finalize());
+    }
+
+    async fn remind_of_finalize(&self) {
+        let mut reminded: Option<Instant> = None;
+        while self.feature_level() < self.feature_level_max() {
+            sleep(SUPPORT_POLL).await;
+            // Without its catalog, this node knows neither the level nor the members.
+            if !self.inner.router.has_stored_floor() {
+                continue;
+            }
+            let (members, level) = (self.feature_support().await, self.feature_level());
+            let offer_more = members
+                .iter()
+                .all(|(_, support)| support.as_ref().is_ok_and(|support| support.max > level));
+            self.inner.members_offer_more.store(offer_more, Ordering::Relaxed);
+            if offer_more && reminded.is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL) {
+                reminded = Some(Instant::now());
+                tracing::warn!(
+                    feature_level = level.0,
+                    "all nodes are upgraded, but new features stay off until you run laneway ctl cluster finalize, which ends rollback"
+                );
+            }
+        }
     }
 }

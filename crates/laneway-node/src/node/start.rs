@@ -37,6 +37,7 @@ use crate::inspect::Inspector;
 use crate::lanes::Lanes;
 use crate::local_node::LocalNode;
 use crate::messages::Messages;
+use crate::migrate;
 use crate::options::{NodeConfig, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
 use crate::relay::Relay;
 use crate::routing::Router;
@@ -136,7 +137,7 @@ impl Foundation {
         if !new && !Wal::exists(&*vfs, &wal_dir).map_err(|source| io_error(wal_dir.display(), source))? {
             return Err(StartError::NoLog { dir, wal: wal_dir });
         }
-        upgrade::fence(&*vfs, &dir, (!new).then_some(&identity)).map_err(in_dir)?;
+        migrate::fence::fence(&*vfs, &dir, (!new).then_some(&identity)).map_err(in_dir)?;
         upgrade::make_private(&*vfs, &dir).map_err(in_dir)?;
         let clock_guard = Arc::new(ClockGuard::open(
             seams.clock,
@@ -153,6 +154,7 @@ impl Foundation {
         }
         let rows = (seams.rows)(&dir.join("rows"))
             .map_err(|error| io_error(dir.join("rows").display(), std::io::Error::other(error)))?;
+        migrate::pin_floor(&*vfs, &dir).map_err(in_dir)?;
         if new {
             // Only now: a start that fails before leaves a directory that a next one may still take.
             identity
@@ -197,6 +199,7 @@ impl Foundation {
             self.config.data_dir.clone(),
             net.map_or(0, |net| net.fingerprint),
             self.has_data_aside,
+            self.new,
         );
         Arc::new(local)
     }
@@ -356,6 +359,7 @@ impl Foundation {
             started,
             history: History::default(),
             background,
+            members_offer_more: false.into(),
             dev: std::sync::OnceLock::new(),
             lock: Mutex::new(Some(self.lock)),
         });
@@ -411,6 +415,7 @@ pub(super) async fn start_or_replace(
 }
 
 async fn open_and_build(config: NodeConfig, seams: Seams) -> Result<(Node, Recovered), StartError> {
+    migrate::check_peers(&config, &seams).await?;
     let started = Instant::now();
     loop {
         let given = (config.clone(), seams.clone());

@@ -2,7 +2,7 @@
 //!
 //! The catalog leader raises it in three steps: ask every member what it supports, have every member pin the
 //! new level in its data directory, then commit the level. So no member can receive a newer command and still
-//! be rolled back.
+//! be rolled back. No function here returns less than the floor: `migrate` brings older data up to it.
 //!
 //! | The caller | Asks with |
 //! | --- | --- |
@@ -11,27 +11,24 @@
 //! | would store or return less below it, at a partition's leader | [`known_level`] |
 //! | loses nothing by an older form | [`feature_level`] |
 
-pub(crate) mod inherited;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::catalog::CatalogReply;
 use laneway_core::ids::PartitionId;
-use laneway_core::registry::{Write, tables};
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
 use laneway_replica::Replicas;
-use laneway_replica::internal::{LEVEL_KEY, stored_level};
+use laneway_replica::internal::{ClusterLevel, stored_level};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{AtLeader, AtNode, Router};
 use crate::api::{ErrorClass, ErrorCode, FeatureSupport, RequestError};
 use crate::background::{report_error, report_request_error};
+use crate::migrate;
 
 const PIN_TIMEOUT: Duration = Duration::from_secs(3);
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(20);
@@ -39,7 +36,7 @@ const POLL: Duration = Duration::from_millis(500);
 
 /// The highest level whose forms this node may use now. The cluster's level can be higher.
 pub(crate) fn feature_level(replicas: &Replicas) -> FeatureLevel {
-    replicas.level().get().unwrap_or(FeatureLevel::BASE)
+    replicas.level().get().unwrap_or(FeatureLevel::FLOOR)
 }
 
 /// Like [`feature_level`], but fails with `no_leader` until this node has read the catalog. A gateway then
@@ -47,8 +44,8 @@ pub(crate) fn feature_level(replicas: &Replicas) -> FeatureLevel {
 pub(crate) fn known_level(replicas: &Replicas) -> Result<FeatureLevel, RequestError> {
     match replicas.level().get() {
         Some(level) => Ok(level),
-        // No level can be set while a member is missing, and such a cluster still serves.
-        None if replicas.catalog.progress().has_caught_up => Ok(FeatureLevel::BASE),
+        // A new cluster gets no level while a member is missing, and still serves.
+        None if replicas.catalog.progress().has_caught_up => Ok(FeatureLevel::FLOOR),
         None => Err(RequestError::of(
             ErrorClass::Unavailable,
             ErrorCode::NoLeader,
@@ -128,25 +125,6 @@ impl Router {
             .is_some_and(|peers| peers.requires_level(level))
     }
 
-    /// The level to tell clients.
-    ///
-    /// Released libraries take a missing level for an old broker, and then leave out a job's limits. So a
-    /// node that knows none reports the one that it has pinned, or else its highest. If that is too high, a
-    /// request is rejected instead of being stored with less.
-    pub(crate) fn presumed_level(&self) -> FeatureLevel {
-        if let Some(level) = self.replicas.level().get() {
-            return level;
-        }
-        // Queues without a level are data of version 0.1, or of a cluster that lacks a member.
-        let catalog = self.replicas.catalog.machine();
-        if catalog.queues().next().is_some() || catalog.messages().queues().next().is_some() {
-            return self.feature_level();
-        }
-        let max = self.replicas.settings.feature_level_max;
-        let mut levels = (FeatureLevel::SCALE_OUT.0..=max.0).rev().map(FeatureLevel);
-        levels.find(|level| self.has_pinned(*level)).unwrap_or(max)
-    }
-
     /// Returns the cluster's level afterwards.
     pub(crate) async fn raise_level(&self, request: RaiseLevel) -> Result<FeatureLevel, RequestError> {
         self.raise_level_by(self.leader_deadline(), request).await
@@ -162,7 +140,7 @@ impl Router {
             .await?;
         self.replicas.level().raise(level);
         self.has_asked_level.store(true, Ordering::Release);
-        Ok(level)
+        Ok(self.feature_level())
     }
 
     /// The level in this node's replica of the catalog, and its entry's revision.
@@ -170,7 +148,13 @@ impl Router {
         stored_level(&self.replicas.catalog.machine())
     }
 
-    /// Has every member pin `level`. Pinning the base level changes nothing, and so only asks.
+    /// Whether this node's replica of the catalog has a level, and needs no migration.
+    pub(crate) fn has_stored_floor(&self) -> bool {
+        self.stored_level()
+            .is_some_and(|(level, _)| level >= FeatureLevel::FLOOR)
+    }
+
+    /// Has every member pin `level`. Each has pinned the floor already, so with that level this only asks.
     pub(crate) async fn pin_members(
         &self,
         level: FeatureLevel,
@@ -233,58 +217,32 @@ impl Router {
             .collect()
     }
 
-    /// Gives a new cluster its level, and pins the level on a node that joined after it was set.
-    pub(crate) async fn follow_level(self: Arc<Self>) {
-        let mut pinned = FeatureLevel::BASE;
+    /// Gives a new or migrating cluster its level, and pins the level on a node that joined after it was set.
+    pub(crate) async fn follow_level(&self) {
+        let mut pinned = FeatureLevel::FLOOR;
         loop {
-            let mut pause = POLL;
-            match self.replicas.level().get() {
-                Some(level) if level > pinned => match self.pin(level).await {
+            let level = self.feature_level();
+            if level > pinned {
+                match self.pin(level).await {
                     Ok(support) => pinned = support.min,
                     Err(error) => report_error(error),
-                },
-                Some(_) => {}
-                None if self.replicas.leads(PartitionId::CATALOG) => {
-                    if let Err(error) = self.raise_level(RaiseLevel::IfUnset).await {
-                        report_request_error(error.class, error);
-                        drop(self.require_catalog().await);
-                    }
                 }
-                None => {
-                    // The leader may have no level either, and background work waits to learn that.
-                    if self.knows_leader(PartitionId::CATALOG) {
-                        drop(self.require_catalog().await);
-                    }
+            }
+            let mut pause = POLL;
+            if !self.has_stored_floor() {
+                if !self.replicas.leads(PartitionId::CATALOG) {
                     pause = BOOTSTRAP_POLL;
+                } else if let Err(error) = self.raise_level(RaiseLevel::IfUnset).await {
+                    report_request_error(error.class, error);
+                }
+                // The leader may have no level either, and background work waits to learn that.
+                if self.knows_leader(PartitionId::CATALOG) {
+                    drop(self.require_catalog().await);
                 }
             }
             tokio::time::sleep(pause).await;
         }
     }
-}
-
-/// Runs on the catalog's leader before it commits level 3 or higher. It does nothing once the cluster has
-/// that level.
-async fn record_inherited(replicas: &Replicas) -> Result<(), RequestError> {
-    let writes = {
-        let catalog = replicas.catalog.machine();
-        match stored_level(&catalog) {
-            Some((level, _)) if level >= FeatureLevel::RELEASE_0_3 => return Ok(()),
-            stored => inherited::entries(&catalog, stored.is_some()),
-        }
-    };
-    for write in writes {
-        match replicas
-            .catalog
-            .propose(CatalogCommand::Registry(write))
-            .await?
-            .answer
-        {
-            CatalogReply::Registry(Ok(_)) => {}
-            other => return Err(super::unexpected(&other)),
-        }
-    }
-    Ok(())
 }
 
 fn conflict(message: String) -> RequestError {
@@ -307,7 +265,7 @@ impl AtNode for PinLevel {
 /// Raises the cluster to the highest level that all members support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RaiseLevel {
-    /// Only if the catalog has no level: the cluster is new, or its data is from version 0.1.
+    /// Only if the cluster is new. Older data is migrated, and stays at the floor.
     IfUnset,
     /// Rejected while members differ in their highest level.
     Finalize,
@@ -322,11 +280,12 @@ impl AtLeader<Router> for RaiseLevel {
         let catalog = &router.replicas.catalog;
         loop {
             catalog.read_index().await?;
+            migrate::commit_floor(&router.replicas, &router.local).await?;
             let stored = router.stored_level();
             if let (Some((level, _)), Self::IfUnset) = (stored, self) {
                 return Ok(level);
             }
-            let supported = router.pin_all(FeatureLevel::BASE).await?;
+            let supported = router.pin_all(FeatureLevel::FLOOR).await?;
             let (common, node) = *supported.iter().min().expect("this node is listed");
             if self == Self::Finalize && supported.iter().any(|(max, _)| *max > common) {
                 return Err(conflict(format!(
@@ -337,17 +296,11 @@ impl AtLeader<Router> for RaiseLevel {
                 return Ok(level);
             }
             router.pin_all(common).await?;
-            if common >= FeatureLevel::RELEASE_0_3 {
-                record_inherited(&router.replicas).await?;
-            }
-            let write = Write {
-                table: tables::FEATURE_LEVEL,
-                key: LEVEL_KEY,
-                value: Some(Bytes::copy_from_slice(&common.0.to_le_bytes())),
-                if_revision: Some(stored.map_or(0, |(_, revision)| revision)),
-                ttl_seconds: None,
-            };
-            match catalog.propose(CatalogCommand::Registry(write)).await?.answer {
+            match catalog
+                .propose(ClusterLevel::command(common, stored))
+                .await?
+                .answer
+            {
                 CatalogReply::Registry(Ok(_)) => {
                     tracing::info!(feature_level = common.0, "feature level set");
                     return Ok(common);

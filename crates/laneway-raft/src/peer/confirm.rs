@@ -13,7 +13,7 @@ use laneway_core::ids::PartitionId;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::{FeatureLevel, Inner, Peers, Verb};
+use super::{Inner, Peers, Verb};
 use crate::polling::{requeue, timeout_unless_ready};
 use crate::types::LeaderId;
 
@@ -89,9 +89,6 @@ impl Peers {
         leader: LeaderId,
         followers: &[u64],
     ) -> bool {
-        if !self.requires_level(FeatureLevel::RELEASE_0_6) {
-            return false;
-        }
         let (confirmed, confirmation) = oneshot::channel();
         let missing = followers.len().div_ceil(2);
         let tally = Mutex::new(Some(Tally { missing, confirmed }));

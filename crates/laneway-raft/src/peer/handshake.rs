@@ -13,7 +13,7 @@ use super::transport::PeerStream;
 use crate::node_id::node_number;
 
 /// The handshake's own format. It stays fixed, so that different releases can compare their [`Offer`]s.
-const HANDSHAKE_VERSION: u16 = 8;
+pub(super) const HANDSHAKE_VERSION: u16 = 8;
 
 /// Starts a handshake's body, to tell a node from a stray client of another protocol.
 const MAGIC: [u8; 8] = *b"laneway\0";
@@ -142,12 +142,12 @@ pub(crate) enum Refused {
     },
     /// The transport does not confirm the node number that the peer claims.
     Unauthenticated(String),
-    /// The node `by` rejects `raft_id`, because a quorum recovery declared it lost. Since feature level 3.
+    /// The node `by` rejects `raft_id`, because a quorum recovery declared it lost.
     Lost {
         raft_id: u64,
         by: u64,
     },
-    /// A restored node is not accepting peers yet. Older releases cannot decode this, and simply retry.
+    /// A restored node is not accepting peers yet.
     Undecided {
         cluster_id: u64,
     },

@@ -35,7 +35,7 @@ pub(crate) enum Verb {
     SnapshotChunk = 8,
     /// Replaces the heartbeats of many groups; see `keepalive.rs`.
     Keepalive = 9,
-    /// Confirms the leaders of many groups; see `confirm.rs`. Since feature level 6.
+    /// Confirms the leaders of many groups; see `confirm.rs`.
     Confirm = 10,
 }
 

@@ -4,6 +4,7 @@
 //! in `docs/upgrading.md`.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +59,13 @@ pub(crate) struct Range {
 }
 
 impl Range {
+    /// No level has the number 0.
+    pub(super) const NONE: Self = Self { min: 0, max: 0 };
+
+    pub(super) fn levels(self) -> RangeInclusive<FeatureLevel> {
+        FeatureLevel(self.min)..=FeatureLevel(self.max)
+    }
+
     fn overlaps(self, other: Self) -> bool {
         self.min.max(other.min) <= self.max.min(other.max)
     }
@@ -77,6 +85,11 @@ pub(crate) struct Offer {
 }
 
 impl Offer {
+    pub(super) const GREETING: Self = Self {
+        protocols: PROTOCOLS,
+        levels: Range::NONE,
+    };
+
     pub(super) fn new(FeatureLevel(min): FeatureLevel, FeatureLevel(max): FeatureLevel) -> Self {
         Self {
             protocols: PROTOCOLS,

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::client::{FrameGuard, write_frames};
 use super::frame::{Frame, FrameError, Kind, Received, read_frame};
+use super::greeting::is_greeting;
 use super::handshake::{HandshakeError, Hello};
 use super::limiter::{Limiter, Permit, RESPONSE_BYTES_GUESS};
 use super::message::{self, MessageError, Verb};
@@ -96,6 +97,7 @@ pub(super) async fn serve(
     drop(handshake_permit);
     let (stream, hello, limiter) = match admitted {
         Ok(admitted) => admitted,
+        Err(ServeError::Handshake(error)) if is_greeting(&error) => return,
         Err(error) => {
             inner.log_rejection(&address, error.kind(), &error.to_string());
             return;

@@ -15,6 +15,9 @@ use crate::level::stored_level;
 /// One version in this many is never deferred, which bounds the tombstones and the rows of deleted queues.
 const DUE_EVERY: u64 = 256;
 
+/// Entries that were written below this level are never deferred, also when they are replayed.
+const DEFERS_FROM: FeatureLevel = FeatureLevel(6);
+
 /// How far this node's replica of the catalog is, and how far the partitions must follow it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -42,9 +45,8 @@ impl Deferrable {
             return None;
         };
         let queues = machine.messages();
-        // A gateway of an earlier release would wait for every partition. The level is that of this entry's
-        // time, so that all replicas defer the same changes.
-        let is_allowed = stored_level(machine).is_some_and(|(level, _)| level >= FeatureLevel::RELEASE_0_6);
+        // The level is that of this entry's time, so that all replicas defer the same changes.
+        let is_allowed = stored_level(machine).is_some_and(|(level, _)| level >= DEFERS_FROM);
         // Redrives and dead-letter policies write to a queue without a gateway that would look it up.
         if !is_allowed || queues.redriving().next().is_some() {
             return None;

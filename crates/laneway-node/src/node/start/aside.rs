@@ -14,9 +14,9 @@ use laneway_storage::wal::{WalError, WalOpenError};
 use laneway_storage::{FileError, failpoint};
 
 use super::StartError;
-use super::upgrade::OLD_VOTERS_FILE;
-use crate::cluster::{VOTERS_FILE, VOTERS_MIN};
-use crate::identity::LOCK_FILE;
+use crate::cluster::VOTERS_MIN;
+use crate::identity::{LOCK_FILE, VOTERS_FILE};
+use crate::migrate::fence::OLD_VOTERS_FILE;
 use crate::options::NodeConfig;
 
 /// Beginning of the name of the folder that it is moved into.
@@ -76,6 +76,7 @@ pub(in crate::node) fn is_damage(error: &StartError) -> bool {
         | StartError::PartitionsDiffer { .. }
         | StartError::Option { .. }
         | StartError::Clock
+        | StartError::PeerBelowFloor(_)
         | StartError::PeerPort { .. }
         | StartError::Io { .. } => false,
     }

@@ -9,7 +9,7 @@ use crate::routing::Router;
 /// A node that cannot elect itself, such as on a full disk, must still start and report why.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until a node without peers leads every group and has a feature level, so that its first status is
+/// Waits until a node without peers leads every group and has stored its level, so that its first status is
 /// final.
 pub(super) async fn wait_if_alone(router: &Router) {
     if router.peers.is_some() {
@@ -17,7 +17,7 @@ pub(super) async fn wait_if_alone(router: &Router) {
     }
     let deadline = Instant::now() + WAIT_MAX;
     let is_ready = || {
-        router.stored_level().is_some()
+        router.has_stored_floor()
             && router
                 .group_ids()
                 .all(|group| router.why_unavailable(group).is_none())

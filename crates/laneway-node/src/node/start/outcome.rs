@@ -8,6 +8,8 @@ use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_storage::TooNew;
 use laneway_storage::wal::WalOpenError;
 
+use crate::migrate::PeerBelowFloor;
+
 /// Why a node does not start. The text is one line that says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -57,6 +59,9 @@ pub enum StartError {
         /// What is allowed.
         range: String,
     },
+    /// A peer runs at a feature level that this release no longer has.
+    #[error(transparent)]
+    PeerBelowFloor(#[from] PeerBelowFloor),
     /// The clock is of no use for time stamps.
     #[error("the machine's clock shows a time before 1970: set it, then start again")]
     Clock,
