@@ -25,7 +25,6 @@ mod implicit_queues;
 pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod lease;
-mod lease_request;
 pub(crate) mod lookup;
 pub(crate) mod mapped;
 pub(crate) mod outgoing;

@@ -5,7 +5,6 @@ use super::controls::{ControlOp, Grant, LaneChoice};
 use super::jobs::{Confirms, GiveBack, Recipient, UNKNOWN_JOB};
 use super::settlement::{NackReason, SettlePart, Settlement};
 use super::{Operation, Receive, Settle, SettleAction};
-use crate::command::Block;
 
 /// Matches each [`ControlOp`] that is a settle, and binds its [`Settle`].
 macro_rules! settle_op {
@@ -182,35 +181,11 @@ impl Settlement {
         Some(Self { settle, parts })
     }
 
-    /// The form for a cluster that has feature level 9, or lacks it. Below that level the parts must be
-    /// values, or reasons that one [`GiveBack`] stands for, and all others are left out.
-    pub fn into_stored(self, has_level_9: bool) -> Operation {
+    pub fn into_stored(self) -> Operation {
         if self.parts.is_empty() {
             return Operation::Settle(self.settle);
         }
-        if has_level_9 {
-            return Operation::Control(ControlOp::SettleWith(self));
-        }
-        let mut values: Vec<Option<Block>> = vec![None; self.settle.receipts.len()];
-        for part in self.parts {
-            let which = match part {
-                SettlePart::Value(at, block) => {
-                    values[at as usize] = Some(block);
-                    continue;
-                }
-                SettlePart::Reason(_, NackReason::UnknownJob) => GiveBack::UnknownJobs,
-                SettlePart::Reason(_, NackReason::Release | NackReason::Interrupted) => GiveBack::All,
-                SettlePart::Reason(_, NackReason::Error | NackReason::DeadLetter)
-                | SettlePart::Details(..)
-                | SettlePart::Log(..)
-                | SettlePart::LogLeftOut(_) => continue,
-            };
-            return Operation::Control(ControlOp::GiveBack(self.settle, which));
-        }
-        if values.iter().all(Option::is_none) {
-            return Operation::Settle(self.settle);
-        }
-        Operation::Control(ControlOp::Report(self.settle, values))
+        Operation::Control(ControlOp::SettleWith(self))
     }
 }
 

@@ -62,7 +62,7 @@ pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response
     let call = Call::read(gateway, request, &["window"]).await?;
     let window = history::window(&call.query)?.unwrap_or(Window::Hour);
     let queue = Box::pin(call.messages().resolve(&call.queue().await?)).await?;
-    let figures = call.messages().job_names(&queue, window).await?;
+    let figures = call.messages().job_names(&queue, window).await;
     let mut body = wire::JobNames::default();
     (body.window_seconds, body.missing_nodes) = (window.seconds(), figures.missing_nodes);
     body.observed_seconds = Some(figures.observed_seconds);
@@ -71,12 +71,10 @@ pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response
         let mut shown = wire::JobNameStats::default();
         [shown.succeeded, shown.failed, shown.cancelled, shown.skipped] = ended.counts;
         (shown.waiting, shown.running) = (percentiles(&ended.waiting), percentiles(&ended.running));
-        if figures.has_failures {
-            shown.failed_attempts = Some(failures.attempts);
-            shown.error = history::frequent_error(&failures, call.caller());
-            shown.failing_since = failures.most_frequent().map(|error| stamp::millis(error.first));
-            shown.last_failed_at = failures.most_frequent().map(|error| stamp::millis(error.last));
-        }
+        shown.failed_attempts = Some(failures.attempts);
+        shown.error = history::frequent_error(&failures, call.caller());
+        shown.failing_since = failures.most_frequent().map(|error| stamp::millis(error.first));
+        shown.last_failed_at = failures.most_frequent().map(|error| stamp::millis(error.last));
         shown.name = name;
         body.names.push(shown);
     }

@@ -101,13 +101,12 @@ fn without_whitespace(mut json: String) -> String {
 
 async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<Accepted, ApiError> {
     let key = call.idempotency_key()?;
-    call.messages().require_job_fields(outgoing.job).await?;
     if let Some(id) = outgoing.job.chosen_id {
         check_chosen_ids(call.messages(), call.caller(), vec![id]).await?;
     }
     outgoing.message.trace_parent = call.trace_parent();
     outgoing.sender = call.caller().sender_id();
-    create_if_missing(call, queue, &outgoing, key).await?;
+    create_if_missing(call, queue, &outgoing).await?;
     let mut batch = vec![outgoing];
     map_payloads(&mut batch, |outgoing| &mut outgoing.message.body);
     let results = call.messages().send_outgoing(queue, batch, key).await;
@@ -118,12 +117,7 @@ async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<
     })
 }
 
-async fn create_if_missing(
-    call: &Call,
-    queue: &QueueRef,
-    outgoing: &Outgoing,
-    key: Option<&str>,
-) -> Result<(), ApiError> {
+async fn create_if_missing(call: &Call, queue: &QueueRef, outgoing: &Outgoing) -> Result<(), ApiError> {
     let QueueKey::Name(name) = &queue.key else {
         return Ok(());
     };
@@ -133,7 +127,7 @@ async fn create_if_missing(
     {
         return Ok(());
     }
-    call.messages().check_first_send(outgoing, key).await?;
+    call.messages().check_first_send(outgoing).await?;
     match Box::pin(job_defaults::create(call, name, QueueSettings::default(), None)).await {
         // Another caller has just created it with other settings.
         Err(error) if error.code() == ErrorCode::QueueExists.as_str() => Ok(()),

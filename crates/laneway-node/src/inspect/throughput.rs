@@ -1,21 +1,13 @@
 //! A message queue's rates of sends and acks, summed over the nodes.
 
 use futures_util::future::BoxFuture;
-use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
-use serde::{Deserialize, Serialize};
 
 use super::{Inspector, Kind, Scope};
 use crate::messages::Error;
 use crate::messages::history::INTERVALS_PER_STEP;
 use crate::messages::rollups::store::{Gap, Window};
 use crate::messages::traffic::{INTERVAL_US, IntervalCount};
-use crate::routing::{AtNode, Connection};
-
-/// Asks a node for its counts of these queues. Needs feature level 5.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReadTraffic(Vec<QueueId>);
 
 /// The end of an interval, and the messages sent and acknowledged per second in it.
 type Rates = (WallTime, f64, f64);
@@ -30,7 +22,7 @@ pub struct Throughput {
 
 impl Inspector {
     /// The rates of the queue or realm that `scope` names. There are none for a lane queue, whose traffic is
-    /// counted only by partition, or below feature level 5. Below level 8 they cover only an hour.
+    /// counted only by partition.
     pub fn queue_throughput<'a>(
         &'a self,
         scope: Scope<'a>,
@@ -39,18 +31,12 @@ impl Inspector {
     ) -> BoxFuture<'a, Result<Throughput, Error>> {
         Box::pin(async move {
             let (members, mut found) = (self.members_of_one(scope).await?, Throughput::default());
-            if members[0].kind == Kind::Lane || self.router.feature_level() < FeatureLevel::RELEASE_0_5 {
+            if members[0].kind == Kind::Lane {
                 return Ok(found);
             }
             let (messages, queues) = (&self.messages, Vec::from_iter(members.iter().map(|it| it.id)));
-            if !messages.shares_rollups() {
-                let mut counts = self.own_traffic(&queues);
-                counts.extend(self.ask_peers(&ReadTraffic(queues)).await.received().flatten());
-                found.rates = rates(&counts, since, WallTime(0), self.now());
-                return Ok(found);
-            }
             found.missing_nodes = messages.refresh_rollups(&queues).await;
-            let (counts_of, now) = (|window| messages.traffic_of(&queues, window, false), self.now());
+            let (counts_of, now) = (|window| messages.traffic_of(&queues, window), self.now());
             if window == Window::Day {
                 found.rates = earlier_rates(&counts_of(window), since, now);
             }
@@ -65,11 +51,6 @@ impl Inspector {
             }
             Ok(found)
         })
-    }
-
-    fn own_traffic(&self, queues: &[QueueId]) -> Vec<IntervalCount> {
-        self.messages.flush_counts();
-        self.messages.traffic_of(queues, Window::Hour, true)
     }
 }
 
@@ -114,16 +95,6 @@ fn rates(counts: &[IntervalCount], since: WallTime, observed: WallTime, now: Wal
         )
     };
     (first..=last).map(rates_of).collect()
-}
-
-impl AtNode for ReadTraffic {
-    const CONNECTION: Connection = Connection::Control;
-    type Host = Inspector;
-    type Answer = Vec<IntervalCount>;
-
-    async fn run(self, inspector: &Inspector, _: u16) -> Result<Self::Answer, String> {
-        Ok(inspector.own_traffic(&self.0))
-    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,6 @@ use super::leader::Leader;
 use super::payloads::MOVE_BYTES_MAX;
 use super::{DeadLetterInfo, Messages, Queue, Stored};
 use crate::api::RequestError;
-use crate::routing::features::known_level;
 use crate::stuck::REASON_OPERATOR;
 
 const MOVE_MESSAGES_MAX: usize = 512;
@@ -90,18 +89,16 @@ impl Leader<'_> {
         let positions: Vec<_> = due.iter().map(|(position, ..)| *position).collect();
         let stored = self.read_dying(queue, positions, MOVE_BYTES_MAX).await?;
         let (mut messages, mut blob, mut spans) = (Vec::new(), Vec::new(), Vec::new());
-        let level = known_level(self.replicas)?;
         for ((from, age, mut info, is_rejected), stored) in due.into_iter().zip(stored) {
             // Failures can be much larger than their messages.
             let Some(mut stored) = stored.filter(|_| blob.len() as u64 <= MOVE_BYTES_MAX) else {
                 continue;
             };
-            let kept = stored.keep_times(age);
-            let mut age = Some(stored.tagged(kept, level).unwrap_or(kept));
+            let mut age = Some(stored.keep_times(age).tagged(stored.id()));
             if is_rejected || restarts_retention(&source, &stored, &info.reason) {
                 let (since, rank) = (info.at, Offset(messages.len() as u64));
                 stored.envelope.retained_since = None;
-                age = stored.tagged(Age { since, rank }, level).filter(|_| has_room);
+                age = has_room.then(|| Age { since, rank }.tagged(stored.id()));
             }
             let earlier = stored.envelope.dead_letter.as_ref();
             let earlier = earlier.map_or(0, |earlier| earlier.receive_count);

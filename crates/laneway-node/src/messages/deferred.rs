@@ -19,7 +19,7 @@ use crate::routing::{AtNode, Connection};
 
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waits until a node's catalog has this version. Needs feature level 6.
+/// Waits until a node's catalog has this version.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ConfirmDeletion {
     version: u64,

@@ -47,7 +47,6 @@ impl Messages {
 
     /// Turns short delays into scheduled messages, which follow the wall clock, and returns the backoffs.
     pub(crate) async fn prepare_advance(&self) -> Result<Waits, RequestError> {
-        self.require_controls("moving the clock").await?;
         Ok(self.router.ask_all(PrepareAdvance).await?.concat())
     }
 

@@ -12,8 +12,7 @@ use crate::api::RequestError;
 /// shown it.
 const ATTRIBUTE_NAME: &str = "\0failures";
 
-/// Encoded, because most reads of a dead letter do not need them. Only a partition at feature level 4 has
-/// any.
+/// Encoded, because most reads of a dead letter do not need them.
 #[derive(Debug, Default)]
 pub(crate) struct StoredFailures(Option<Attribute>);
 

@@ -42,15 +42,8 @@ impl Messages {
         id: MessageId,
         has_moved: bool,
     ) -> Result<Option<Position>, RequestError> {
-        if self.has_controls()
-            && let Some(position) = self
-                .router
-                .ask_all(FindTag(queue, id_tag(id)))
-                .await?
-                .into_iter()
-                .flatten()
-                .next()
-        {
+        let tagged = self.router.ask_all(FindTag(queue, id_tag(id))).await?;
+        if let Some(position) = tagged.into_iter().flatten().next() {
             return Ok(Some(position));
         }
         let sent = super::lookup::sent_within(id).start.0;

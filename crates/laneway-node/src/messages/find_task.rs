@@ -24,7 +24,6 @@ const PAGES_BYTES_MAX: u64 = 16 << 20;
 const PAGES_MAX: usize = 32;
 
 impl Messages {
-    /// Needs feature level 6.
     pub(crate) async fn find_task(
         &self,
         queues: Vec<QueueId>,

@@ -17,9 +17,7 @@ enum Tag {
     UniqueKey(String),
     Replaces,
     Keyed,
-    /// Needs feature level 4.
     Job,
-    /// Needs feature level 8.
     DeadJob(Box<DeadJob>),
     /// Needs feature level 10.
     Owner(SenderId),

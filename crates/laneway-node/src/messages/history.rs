@@ -5,19 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
-use super::jobs::names::{NameCounts, Tally};
-use super::jobs::records::Response;
+use super::jobs::names::NameCounts;
 use super::rollups::store::{Cell, Gap, Key, Window};
 use super::traffic::IntervalCount;
 use super::{Messages, Queue};
 use crate::access::Principal;
-use crate::routing::AtNode;
 
 /// The intervals of traffic in one step of a day's chart, which is 15 minutes.
 pub(crate) const INTERVALS_PER_STEP: u64 = 30;
@@ -41,8 +39,6 @@ struct Content {
 #[derive(Debug)]
 pub struct JobFigures {
     pub names: ByName,
-    /// False below feature level 8, where peers do not report them.
-    pub has_failures: bool,
     pub missing_nodes: Vec<u16>,
     pub gaps: Vec<Gap>,
     /// The part of the window that the counts cover. It is at least 1.
@@ -55,10 +51,6 @@ pub struct FailingName {
     pub name: String,
     pub counts: NameCounts,
 }
-
-/// Asks a node for its own share of a queue's last hour. Needs feature level 5.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReadNames(QueueId);
 
 impl Content {
     fn of(cell: &Cell) -> Self {
@@ -87,17 +79,9 @@ impl Content {
 }
 
 impl Messages {
-    pub fn job_names<'a>(&'a self, queue: &'a Queue, window: Window) -> Response<'a, JobFigures> {
+    pub fn job_names<'a>(&'a self, queue: &'a Queue, window: Window) -> BoxFuture<'a, JobFigures> {
         Box::pin(async move {
-            let (level, action) = match window {
-                Window::Hour => (FeatureLevel::RELEASE_0_5, "the figures of jobs"),
-                Window::Day => (FeatureLevel::RELEASE_0_8, "a day of figures"),
-            };
-            self.router.require_level(level, action).await?;
             let id = queue.queue_id();
-            if !self.router.has_level(FeatureLevel::RELEASE_0_8).await? {
-                return Ok(self.unshared_names(queue).await);
-            }
             let missing_nodes = self.refresh_rollups(&[id]).await;
             let start = window.start(self.now());
             let mut names = self.sum_names(id, |key, _| key.window == window && key.start > start);
@@ -107,13 +91,13 @@ impl Messages {
                     counts.failures.backdate(&longer.failures);
                 }
             }
-            Ok(JobFigures {
+            let observed_us = self.now().0.saturating_sub(self.observed_since(queue, window).0);
+            JobFigures {
                 names,
-                has_failures: true,
                 missing_nodes,
                 gaps: self.count_gaps(queue, window),
-                observed_seconds: self.seconds_since(self.observed_since(queue, window)),
-            })
+                observed_seconds: observed_us.div_ceil(1_000_000).max(1),
+            }
         })
     }
 
@@ -149,10 +133,8 @@ impl Messages {
         found.sort_by_key(|failing| Reverse(failing.counts.failures.attempts));
         found
     }
-}
 
-impl Messages {
-    pub(crate) fn flush_counts(&self) {
+    pub(super) fn flush_counts(&self) {
         let mut all = BTreeMap::<_, Content>::new();
         for (queue, name, counts) in self.take_name_counts() {
             all.entry(queue).or_default().names.insert(name, counts);
@@ -170,18 +152,11 @@ impl Messages {
         }
     }
 
-    /// The queues' traffic at the window's step, through all nodes or only through this process.
-    pub(crate) fn traffic_of(
-        &self,
-        queues: &[QueueId],
-        window: Window,
-        only_own: bool,
-    ) -> Vec<IntervalCount> {
-        let (mut found, own) = (Vec::new(), self.rollups.store.lock().process);
+    /// The queues' traffic through all nodes, at the window's step.
+    pub(crate) fn traffic_of(&self, queues: &[QueueId], window: Window) -> Vec<IntervalCount> {
+        let mut found = Vec::new();
         for queue in queues {
-            for cell in self.cells(*queue, |key, _| {
-                key.window == window && (!only_own || key.process == own)
-            }) {
+            for cell in self.cells(*queue, |key, _| key.window == window) {
                 let traffic = Content::of(&cell).traffic.into_iter();
                 found.extend(traffic.map(|(interval, count)| (interval, count.0, count.1)));
             }
@@ -202,41 +177,6 @@ impl Messages {
             .max(queue.created)
     }
 
-    fn seconds_since(&self, start: WallTime) -> u64 {
-        self.now().0.saturating_sub(start.0).div_ceil(1_000_000).max(1)
-    }
-
-    async fn unshared_names(&self, queue: &Queue) -> JobFigures {
-        // The peers do not say since when they count.
-        let (since, queue) = (
-            Window::Hour.start(self.now()).max(queue.created),
-            queue.queue_id(),
-        );
-        let mut names = self.own_names(queue);
-        let (shares, missing_nodes) = self.ask_each_peer(&ReadNames(queue)).await;
-        for (name, tally) in shares.into_iter().flatten() {
-            names.entry(name).or_default().ended.merge(&tally);
-        }
-        JobFigures {
-            names,
-            has_failures: false,
-            missing_nodes,
-            gaps: Vec::new(),
-            observed_seconds: self.seconds_since(since).min(Window::Hour.seconds()),
-        }
-    }
-
-    /// Of the jobs that ended.
-    fn own_names(&self, queue: QueueId) -> ByName {
-        self.flush_counts();
-        let (start, own) = (Window::Hour.start(self.now()), self.rollups.store.lock().process);
-        let mut names = self.sum_names(queue, |key, _| {
-            key.window == Window::Hour && key.start > start && key.process == own
-        });
-        names.retain(|_, counts| counts.ended.counts != [0; 4]);
-        names
-    }
-
     fn sum_names(&self, queue: QueueId, is_wanted: impl Fn(&Key, &Cell) -> bool) -> ByName {
         let mut sum = ByName::new();
         for cell in self.cells(queue, is_wanted) {
@@ -252,15 +192,5 @@ impl Messages {
         let store = self.rollups.store.lock();
         let wanted = store.of(queue).filter(|(key, cell)| is_wanted(key, cell));
         wanted.map(|(_, cell)| cell.clone()).collect()
-    }
-}
-
-impl AtNode for ReadNames {
-    type Host = Messages;
-    type Answer = BTreeMap<String, Tally>;
-
-    async fn run(self, messages: &Messages, _: u16) -> Result<Self::Answer, String> {
-        let names = messages.own_names(self.0).into_iter();
-        Ok(names.map(|(name, counts)| (name, counts.ended)).collect())
     }
 }

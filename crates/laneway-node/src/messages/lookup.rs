@@ -93,7 +93,6 @@ pub(crate) fn sent_within(id: MessageId) -> Range<WallTime> {
 }
 
 impl Messages {
-    /// Needs feature level 4.
     pub(crate) async fn look_up(
         &self,
         queues: Vec<QueueId>,

@@ -14,9 +14,9 @@ pub const NAME_ATTRIBUTE: &str = "job";
 pub struct Outgoing {
     pub message: NewMessage,
     pub controls: Controls,
-    /// Makes it a job, whose record lasts this long after its end. Needs feature level 4.
+    /// Makes it a job, whose record lasts this long after its end.
     pub keep_seconds: Option<u32>,
-    /// Applies only to a job. Needs feature level 5.
+    /// Applies only to a job.
     pub job: JobRequest,
     /// Applies only to a job.
     pub sender: SenderId,
@@ -41,7 +41,7 @@ impl From<(NewMessage, Controls)> for Outgoing {
     }
 }
 
-/// The job controls of a message to send. All need feature level 3.
+/// The job controls of a message to send.
 ///
 /// `send::hash_request` hashes the serialized form. Changing it breaks retries that span an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -56,7 +56,7 @@ pub struct Controls {
     pub once: Option<Once>,
     /// Attributes of the broker's own, which may have the reserved prefix and do not count towards the limit.
     pub reserved: Vec<Attribute>,
-    /// Stores the message as a dead letter of another queue. Needs feature level 4, which the caller checks.
+    /// Stores the message as a dead letter of another queue.
     /// If its `at` is 0, the append time is used as the failure time, which keeps each lane in failure order.
     #[serde(skip)]
     pub dead_letter: Option<Box<DeadLetterInfo>>,

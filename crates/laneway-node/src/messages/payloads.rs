@@ -8,7 +8,7 @@ use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::internal::controls::{MovedKey, Requeue, RequeueTo, id_tag};
 use laneway_core::messages::{Age, Position, uuid_v7};
-use laneway_raft::{FeatureLevel, read_blocking};
+use laneway_raft::read_blocking;
 use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
@@ -80,11 +80,6 @@ impl Stored {
         self.envelope.sent = Some(self.sent());
         self.envelope.retained_since = Some(self.retained_since());
         age.unwrap_or(self.sort_age)
-    }
-
-    /// `age` with the tag by which the id finds a copy. `None` below feature level 4.
-    pub(super) fn tagged(&self, age: Age, level: FeatureLevel) -> Option<Age> {
-        (level >= FeatureLevel::RELEASE_0_4).then(|| age.tagged(self.id()))
     }
 
     /// `None` unless the message is part of a trace.

@@ -26,7 +26,7 @@ const PEEKS_PER_SECOND_MAX: u32 = 10;
 #[derive(Clone, Copy, Debug)]
 pub enum PeekFilter {
     State(Option<MessageState>),
-    /// Those that have failed or timed out, in the order of their first receives. Needs feature level 8.
+    /// Those that have failed or timed out, in the order of their first receives.
     Stuck,
 }
 

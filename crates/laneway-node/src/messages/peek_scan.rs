@@ -43,7 +43,7 @@ pub(crate) struct Scan {
     pub(super) bytes_max: u64,
 }
 
-/// A [`Scan`] of the stuck messages alone, in any state. Needs feature level 8.
+/// A [`Scan`] of the stuck messages alone, in any state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ScanStuck(pub(super) Scan);
 

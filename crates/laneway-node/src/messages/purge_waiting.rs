@@ -1,11 +1,10 @@
-//! A purge that spares the messages in flight. It visits each message, in steps. Needs feature level 7.
+//! A purge that spares the messages in flight. It visits each message, in steps.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use laneway_core::internal::controls::{ControlOp, PurgeWaiting};
 use laneway_core::messages::{Idempotency, MessageReply, Operation, Position};
-use laneway_raft::FeatureLevel;
 
 use super::idempotency::{hash128, idempotency};
 use super::leader::Apply;
@@ -24,8 +23,6 @@ impl Messages {
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
             let queue = self.queue(queue).await?;
-            self.check_level_at(FeatureLevel::RELEASE_0_7, "onlyWaiting")
-                .await?;
             let given = idempotency(key, ("purge waiting", queue.id, includes_delayed), &())?;
             self.purge_in_steps(&queue, None, includes_delayed, given).await
         })

@@ -80,7 +80,7 @@ impl Usage {
     }
 }
 
-/// Asks a node which queues it has served within this time. Needs feature level 5.
+/// Asks a node which queues it has served within this time.
 ///
 /// The response is `None` if the node started within that time, and so cannot know.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

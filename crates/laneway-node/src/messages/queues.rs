@@ -9,7 +9,6 @@ use laneway_core::messages::{
     AdminAction, AdminCommand, AdminError, AdminReply, Idempotency, MessageReply, Operation, QueueAction,
     QueueKey, QueueType, Rejection,
 };
-use laneway_raft::FeatureLevel;
 
 use super::idempotency::idempotency;
 use super::leader::Apply;
@@ -49,10 +48,7 @@ impl Messages {
         validate::queue_name(&new.name)?;
         let idempotency = idempotency(key, ("create", &new.project), &new)?;
         let is_set = |flag| new.settings.flag(flag) == Some(true);
-        if new.queue_type == QueueType::Standard
-            && (is_set(Flag::Keys) || is_set(Flag::FairGroups))
-            && self.router.has_level(FeatureLevel::RELEASE_0_8).await?
-        {
+        if new.queue_type == QueueType::Standard && (is_set(Flag::Keys) || is_set(Flag::FairGroups)) {
             new.settings.set_flag(Flag::SharedTenantSlots, true);
         }
         self.keep_pause_and_encryption(&mut new).await?;

@@ -9,7 +9,6 @@ use std::time::Duration;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::OnExpired;
 use laneway_core::messages::{AdminAction, AdminReply, QueueAction, RedriveEstimate};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -21,8 +20,7 @@ use super::{
     Error, ErrorCode, Messages, NewRedrive, Page, PageRequest, Queue, QueueRef, Redrive, RedriveCounts,
     RedriveStatus, ResourceId, validate,
 };
-use crate::api::{ErrorClass, RequestError};
-use crate::pacing::describe_wait;
+use crate::api::RequestError;
 use crate::routing::{AtLeader, unexpected};
 
 const FINISH_POLL: Duration = Duration::from_millis(20);
@@ -42,7 +40,7 @@ impl Messages {
         self.start_redrive_with(queue, new, OnExpired::Drop, key).await
     }
 
-    /// Like [`Self::start_redrive`]. Every policy but `Drop` needs feature level 3.
+    /// Like [`Self::start_redrive`], with a policy for the messages that are too old for their destination.
     pub async fn start_redrive_with(
         &self,
         queue: &QueueRef,
@@ -70,7 +68,7 @@ impl Messages {
             estimate.counts += share.counts;
             estimate.has_dead_letters |= share.has_dead_letters;
         }
-        let start = if new.as_new_messages || !self.supports(on_expired).await? {
+        let start = if new.as_new_messages {
             QueueAction::StartRedrive(new, estimate)
         } else {
             if new.dry_run {
@@ -83,17 +81,6 @@ impl Messages {
             self.administer(idempotency, AdminAction::Change(id, start))
                 .await?,
         )
-    }
-
-    /// Whether the cluster can store the policy. One that cannot still drops, so only the other policies are
-    /// errors.
-    async fn supports(&self, on_expired: OnExpired) -> Result<bool, Error> {
-        match Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, "onExpired")).await {
-            Ok(()) => Ok(true),
-            Err(error) if error.class != ErrorClass::Conflict => Err(error.into()),
-            Err(_) if on_expired == OnExpired::Drop => Ok(false),
-            Err(error) => Err(Error::invalid(error.message)),
-        }
     }
 
     /// A redrive is reported as failed while it still finishes its last batch. That must not reject the next
@@ -151,14 +138,6 @@ impl Messages {
         let router = &self.router;
         if redrive.finished.is_some() {
             return None;
-        }
-        if router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            // The coordinator cannot be asked yet, but this node knows which partitions are down.
-            let down: Vec<_> = router
-                .partition_ids()
-                .filter_map(|id| Some((id, router.why_unavailable(id)?)))
-                .collect();
-            return describe_wait(down.iter().map(|(id, why)| (*id, why.as_str())));
         }
         let asked = router.at_group_with(self, Instant::now(), PartitionId::CATALOG, WaitingFor(redrive.id));
         Box::pin(asked).await.unwrap_or_else(|error| Some(error.message))

@@ -1,9 +1,7 @@
-//! Dead-lettering by receipt. From feature level 9 one commit decides it, and the leader moves the messages
-//! afterwards. Below that level a nack checks the receipt and records the reason, and then each is moved.
+//! Dead-lettering by receipt. One commit decides it, and the leader moves the messages afterwards.
 
 use futures_util::future::BoxFuture;
 use laneway_core::internal::jobs::NackReason;
-use laneway_raft::FeatureLevel;
 
 use super::jobs::settling::Extras;
 use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
@@ -16,7 +14,7 @@ impl Messages {
     /// Moves received messages to the dead-letter queue, each with its reason. Returns the results in request
     /// order.
     ///
-    /// This is a nack for a message that has no limit on its attempts, and below feature level 3.
+    /// This is a nack for a message that has no limit on its attempts.
     pub fn dead_letter<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -26,9 +24,7 @@ impl Messages {
     ) -> BoxFuture<'a, Result<Vec<Result<(), SettleError>>, Error>> {
         Box::pin(async move {
             let row = self.resolve(queue).await?;
-            let has_level_9 = self.router.has_level(FeatureLevel::RELEASE_0_9).await?;
-            let moves = row.settings.dead_letter_policy().is_some()
-                && self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
+            let moves = row.settings.dead_letter_policy().is_some();
             extras.resize_with(receipts.len(), Extras::default);
             extras
                 .iter_mut()
@@ -44,7 +40,7 @@ impl Messages {
             };
             let mut results = self.settle_with(queue, nacks, extras, key).await?;
             // A FIFO group may park, or have earlier messages, which the caller must hear.
-            let moves = moves && (!has_level_9 || row.is_fifo());
+            let moves = moves && row.is_fifo();
             for (result, receipt) in results.iter_mut().zip(parsed) {
                 if let Some(receipt) = receipt.filter(|_| moves && result.is_ok()) {
                     *result = self.move_nacked(&row, receipt).await.map_err(SettleError::Failed);

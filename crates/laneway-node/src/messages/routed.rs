@@ -40,10 +40,8 @@ pub(super) struct Routed<'a> {
     pub(super) lane: Lane<'a>,
     pub(super) item: SendItem,
     pub(super) controls: ControlItem,
-    /// Set for a job: how long its record lasts after its end.
-    keep_seconds: Option<u32>,
-    /// The details for a job's record, such as its arguments.
-    described: Option<Box<Described>>,
+    /// Set for a job: how many seconds its record lasts after its end, and the record's details.
+    job: Option<(u32, Box<Described>)>,
     chosen_id: Option<u128>,
     first_sent: Option<WallTime>,
     /// What is stored with the body.
@@ -94,8 +92,13 @@ impl<'a> Routed<'a> {
                 ttl_ms: controls.ttl_ms,
                 once: controls.once,
             },
-            keep_seconds: outgoing.keep_seconds,
-            described: described(messages, queue, outgoing, owner)?,
+            job: match outgoing.keep_seconds {
+                Some(seconds) => Some((
+                    seconds,
+                    Box::new(messages.describe(queue, outgoing)?.owned_by(owner)),
+                )),
+                None => None,
+            },
             chosen_id: outgoing.chosen_id(),
             first_sent: outgoing.first_sent,
             envelope: Envelope {
@@ -116,7 +119,7 @@ impl<'a> Routed<'a> {
     pub(super) fn id_source(&self, queue: &Queue) -> IdSource {
         IdSource {
             id_seed: self.envelope.id_seed,
-            job: self.keep_seconds.map(|_| (self.lane.slot, queue.queue_id())),
+            job: self.job.as_ref().map(|_| (self.lane.slot, queue.queue_id())),
             chosen_id: self.chosen_id,
         }
     }
@@ -126,10 +129,9 @@ impl<'a> Routed<'a> {
         if let Some(sent) = self.first_sent {
             return Keep::Repeated(sent);
         }
-        match (self.keep_seconds, &self.described) {
-            (None, _) => Keep::No,
-            (Some(seconds), None) => Keep::Seconds(seconds),
-            (Some(seconds), Some(job)) => Keep::Detailed(seconds, Box::new(job.write(blob))),
+        match &self.job {
+            Some((seconds, job)) => Keep::Detailed(*seconds, Box::new(job.write(blob))),
+            None => Keep::No,
         }
     }
 
@@ -231,20 +233,6 @@ fn on_duplicate(unique: &Unique) -> OnDuplicate {
     }
 }
 
-fn described(
-    messages: &Messages,
-    queue: &Queue,
-    outgoing: &Outgoing,
-    owner: Option<SenderId>,
-) -> Result<Option<Box<Described>>, Error> {
-    if outgoing.keep_seconds.is_none() || !(messages.has_details() || outgoing.job.is_set()) {
-        return Ok(None);
-    }
-    Ok(Some(Box::new(
-        messages.describe(queue, outgoing)?.owned_by(owner),
-    )))
-}
-
 /// The sender's dedup id, or the body's hash if the queue deduplicates by content.
 fn dedup_id(
     queue: &Queue,
@@ -309,11 +297,8 @@ pub(super) fn sizes<'a>(
     parts.values().flatten().map(|routed| {
         // The quota on lanes never rejects a dead letter.
         let is_dead_letter = routed.envelope.dead_letter.is_some();
-        let arguments = routed
-            .described
-            .as_ref()
-            .map_or(0, |job| job.arguments.len() as u64);
-        let record_bytes = routed.keep_seconds.map_or(0, |_| JOB_RECORD_BYTES + arguments);
+        let job = routed.job.as_ref();
+        let record_bytes = job.map_or(0, |(_, job)| JOB_RECORD_BYTES + job.arguments.len() as u64);
         (
             (
                 routed.lane.slot,
@@ -324,8 +309,7 @@ pub(super) fn sizes<'a>(
     })
 }
 
-/// The command for one partition's messages. It is the oldest variant that can express them, so that it needs
-/// no higher feature level than they do.
+/// The command for one partition's messages. It is the smallest variant that can express them.
 pub(super) fn command(
     queue: &Queue,
     part: &[Routed<'_>],
@@ -340,7 +324,7 @@ pub(super) fn command(
     );
     let send = batch(queue, part, idempotency, label_time, &mut blob);
     let controls = || part.iter().map(|routed| routed.controls).collect();
-    let operation = if part.iter().any(|routed| routed.keep_seconds.is_some()) {
+    let operation = if part.iter().any(|routed| routed.job.is_some()) {
         let keeps = part.iter().map(|routed| routed.keep(&mut blob)).collect();
         Operation::Control(ControlOp::SendKept(send, controls(), keeps))
     } else if part.iter().any(Routed::needs_control_item) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::CatalogVersion;
-use laneway_core::internal::controls::{Due, Flag};
+use laneway_core::internal::controls::Flag;
 use laneway_core::internal::jobs::SenderId;
 use laneway_core::messages::{Idempotency, MessageReply, QueueType, Rejection, ResourceId, Sent, Settings};
 use laneway_raft::FeatureLevel;
@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use super::idempotency::{hash64, idempotency, index_in_key, slot_of_key};
 use super::jobs::find::SeenIds;
-use super::jobs::request;
 use super::outgoing::{Accepted, Controls, Outgoing};
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
@@ -52,7 +51,7 @@ impl Messages {
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SendResult>, Error>> {
         Box::pin(async move {
-            let too_long = self.check_request(&mut batch, key).await?;
+            self.check_request(&batch).await?;
             if batch.iter().any(|it| it.chosen_id().is_some()) {
                 let row = self.resolve(queue).await?;
                 Box::pin(self.mark_used_ids(&row, &mut batch, &mut SeenIds::new())).await?;
@@ -71,11 +70,6 @@ impl Messages {
                 }
                 results => results?,
             };
-            for index in too_long {
-                if let Some(Err(error)) = results.get_mut(index) {
-                    error.message += "; a delay above 900 seconds needs feature level 3: upgrade every node, then run laneway ctl cluster finalize";
-                }
-            }
             if results.iter().flatten().any(Accepted::is_duplicate_job) {
                 Box::pin(self.confirm_duplicates(results.iter_mut().flatten().collect())).await;
             }
@@ -95,14 +89,9 @@ impl Messages {
 
     /// Whether a send would accept the message once a standard queue with the default limits exists. A caller
     /// that creates the queue on first use asks this first, so that a refused send creates nothing.
-    pub fn check_first_send<'a>(
-        &'a self,
-        outgoing: &'a Outgoing,
-        key: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
+    pub fn check_first_send<'a>(&'a self, outgoing: &'a Outgoing) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let mut batch = [outgoing.clone()];
-            self.check_request(&mut batch, key).await?;
+            self.check_request(std::slice::from_ref(outgoing)).await?;
             let future_queue = Queue {
                 id: ResourceId(0),
                 project: String::new(),
@@ -115,18 +104,13 @@ impl Messages {
                 updated: WallTime(0),
                 version: CatalogVersion(0),
             };
-            self.check_outgoing(&future_queue, &batch[0])
+            self.check_outgoing(&future_queue, outgoing)
         })
     }
 
-    /// The checks that need no queue. Returns what [`Self::fit_to_level`] does.
-    async fn check_request(&self, batch: &mut [Outgoing], key: Option<&str>) -> Result<Vec<usize>, Error> {
-        let too_long = self.fit_to_level(batch).await?;
-        if key.and_then(index_in_key).is_some() {
-            // An older gateway would hash the key, and store a retry in another slot.
-            self.check_level_at(FeatureLevel::RELEASE_0_6, "an Idempotency-Key that names a slot")
-                .await?;
-        }
+    /// The checks that need no queue.
+    async fn check_request(&self, batch: &[Outgoing]) -> Result<(), Error> {
+        self.router.require_catalog().await?;
         validate::batch("messages", batch.len())?;
         let size = |it: &Outgoing| validate::message_bytes(&it.message.body, &it.message.attributes);
         let bytes: usize = batch.iter().map(size).sum();
@@ -135,8 +119,7 @@ impl Messages {
                 format!("the messages have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
             return Err(Error::new(ErrorCode::MessageTooLarge, text));
         }
-        self.router.check_gateway_disk()?;
-        Ok(too_long)
+        Ok(self.router.check_gateway_disk()?)
     }
 
     /// The sender that an idempotency key is bound to, so that no other gets the ids of its jobs. A key that
@@ -150,30 +133,6 @@ impl Messages {
         Ok(sender.filter(|_| is_bound))
     }
 
-    /// Checks that the feature level allows the batch. Below level 3 a delay works as it did in 0.2, and this
-    /// returns the indexes of those that are too long for that.
-    async fn fit_to_level(&self, batch: &mut [Outgoing]) -> Result<Vec<usize>, Error> {
-        self.router.require_catalog().await?;
-        let mut too_long = Vec::new();
-        if !self.has_controls() {
-            for (index, outgoing) in batch.iter_mut().enumerate() {
-                if let Some(Due::AfterSeconds(seconds)) = outgoing.controls.due {
-                    (outgoing.message.delay_seconds, outgoing.controls.due) = (Some(seconds), None);
-                    too_long.extend((!validate::DELAY_SECONDS.contains(&seconds)).then_some(index));
-                }
-            }
-        }
-        if has_job_fields(batch) {
-            self.check_level_at(FeatureLevel::RELEASE_0_5, request::FIELDS)
-                .await?;
-        } else if has_keep(batch) {
-            self.check_level_at(FeatureLevel::RELEASE_0_4, "keep").await?;
-        } else if has_controls(batch) {
-            self.check_level("deliverAt, priority, uniqueKey or ttl").await?;
-        }
-        Ok(too_long)
-    }
-
     /// Checks the controls, and returns the queue's settings, read again if they may be stale.
     pub(super) async fn queue_for_send(
         &self,
@@ -185,7 +144,7 @@ impl Messages {
                 .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;
         }
         if has_keep(batch) {
-            // The level decides what a job's record holds.
+            // The level decides whether a job's record has an owner.
             self.router.learn_level().await?;
         }
         self.compare_clocks(batch, |it| it.controls.due).await;
@@ -302,7 +261,7 @@ impl Messages {
     pub(super) fn label_time(&self, parts: &BTreeMap<Route, Vec<Routed<'_>>>) -> Option<WallTime> {
         let mut lanes = parts.values().flatten().map(|routed| &routed.lane);
         let first = lanes.next()?;
-        (lanes.any(|lane| lane != first) && self.has_controls()).then(|| self.now())
+        lanes.any(|lane| lane != first).then(|| self.now())
     }
 
     /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
@@ -351,16 +310,8 @@ impl Messages {
     }
 }
 
-fn has_job_fields(batch: &[Outgoing]) -> bool {
-    batch.iter().any(|it| it.job.is_set())
-}
-
 fn has_keep(batch: &[Outgoing]) -> bool {
     batch.iter().any(|it| it.keep_seconds.is_some())
-}
-
-fn has_controls(batch: &[Outgoing]) -> bool {
-    batch.iter().any(|it| it.controls != Controls::default())
 }
 
 /// A send hashes as it did in the first release that could make it, so its retry can span an upgrade.
@@ -372,12 +323,12 @@ fn hash_request(key: Option<&str>, queue: &Queue, batch: &[Outgoing]) -> Result<
     let messages: Vec<_> = batch.iter().map(|it| &it.message).collect();
     let controls = || Vec::from_iter(batch.iter().map(|it| &it.controls));
     let keeps = || Vec::from_iter(batch.iter().map(|it| it.keep_seconds));
-    if has_job_fields(batch) {
+    if batch.iter().any(|it| it.job.is_set()) {
         let jobs: Vec<_> = batch.iter().map(|it| it.job).collect();
         idempotency(key, scope, &(messages, controls(), keeps(), jobs))
     } else if has_keep(batch) {
         idempotency(key, scope, &(messages, controls(), keeps()))
-    } else if has_controls(batch) {
+    } else if batch.iter().any(|it| it.controls != Controls::default()) {
         idempotency(key, scope, &(messages, controls()))
     } else {
         idempotency(key, scope, &messages)

@@ -4,18 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use laneway_core::internal::jobs::NackReason;
 use laneway_core::messages::{Operation, Settle};
-use laneway_raft::FeatureLevel;
 
 use super::idempotency::idempotency;
-use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, SMALL_RESULT_BYTES_MAX};
+use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
 use super::jobs::settling::{Extras, Settling};
-use super::jobs::store_logs::DeliveryLog;
 use super::leader::{Apply, Indexed};
-use super::{
-    Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest, validate,
-};
+use super::validate::{self, BATCH_BYTES_MAX};
+use super::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
 
 /// A nack's error text stays in memory, so it is cut to this length.
 const ERROR_BYTES_MAX: usize = 1_024;
@@ -34,79 +30,21 @@ impl Messages {
     }
 
     /// Like [`Self::settle`], with extras for no receipt or for each. A value that is too large fails its
-    /// receipt with `MessageTooLarge`. From feature level 9, each partition takes one commit.
+    /// receipt with `MessageTooLarge`. Each partition takes one commit.
     pub fn settle_with<'a>(
         &'a self,
         queue: &'a QueueRef,
         mut request: SettleRequest,
-        mut extras: Vec<Extras>,
+        extras: Vec<Extras>,
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SettleResult>, Error>> {
         Box::pin(async move {
             check(&mut request)?;
-            if extras.iter().any(|it| it.value.is_some()) {
-                self.check_level_at(FeatureLevel::RELEASE_0_4, "result or progress")
-                    .await?;
-            }
-            // A value is the same in the older form, so only the other parts need the true level.
-            let gains = |it: &Extras| it.reason.is_some() || it.details.is_some() || it.log.is_some();
-            let has_level_9 =
-                extras.iter().any(gains) && self.router.has_level(FeatureLevel::RELEASE_0_9).await?;
-            let mut late_logs = Vec::new();
-            if !has_level_9 && extras.iter().any(gains) {
-                late_logs = Box::pin(self.fit_level_8(queue, &mut request, &mut extras)).await?;
-            }
+            check_result_bytes(&extras)?;
             let (request, extras) = (&request, &extras[..]);
-            let settle = move |queue| self.settle_in(queue, request, extras, has_level_9, key);
-            let results = self.on_queue(queue, settle).await?;
-            if has_level_9 {
-                late_logs = logs_of_oversized(&results, extras);
-            }
-            if !late_logs.is_empty() {
-                self.store_logs(queue, late_logs).await;
-            }
-            Ok(results)
+            self.on_queue(queue, move |queue| self.settle_in(queue, request, extras, key))
+                .await
         })
-    }
-
-    /// Below feature level 9, logs take a commit of their own, and a nack has fewer reasons. Returns the logs
-    /// of renewals, which must wait because the leases may be about to end.
-    async fn fit_level_8(
-        &self,
-        queue: &QueueRef,
-        request: &mut SettleRequest,
-        extras: &mut [Extras],
-    ) -> Result<Vec<DeliveryLog>, Error> {
-        let level = FeatureLevel::RELEASE_0_8;
-        let (mut logs, mut late_logs) = (Vec::new(), Vec::new());
-        for ((_, action), extras) in request.receipts.iter_mut().zip(extras) {
-            match (extras.reason, &*action) {
-                (
-                    Some(NackReason::Interrupted),
-                    SettleAction::Nack {
-                        delay_seconds: None | Some(0),
-                        ..
-                    },
-                ) => {
-                    (*action, extras.reason) = (SettleAction::Release, None);
-                }
-                (Some(NackReason::Release | NackReason::Interrupted), _) => {
-                    self.check_level_at(level, "a release with a delay").await?;
-                }
-                (Some(NackReason::UnknownJob), _) if self.router.has_level(level).await? => {}
-                _ => extras.reason = None,
-            }
-            extras.details = None;
-            let log = extras.log.take().map(Arc::unwrap_or_clone);
-            match action {
-                SettleAction::Visibility { .. } => late_logs.extend(log),
-                _ => logs.extend(log),
-            }
-        }
-        if !logs.is_empty() {
-            self.store_logs(queue, logs).await;
-        }
-        Ok(late_logs)
     }
 
     /// Releases messages that no client received, wherever a split has moved them. Errors are ignored: the
@@ -136,7 +74,6 @@ impl Messages {
         queue: Arc<Queue>,
         request: &SettleRequest,
         extras: &[Extras],
-        has_level_9: bool,
         key: Option<&str>,
     ) -> Result<Vec<SettleResult>, Error> {
         let idempotency = if key.is_some() && extras.iter().any(|it| it.value.is_some()) {
@@ -145,35 +82,28 @@ impl Messages {
         } else {
             idempotency(key, ("settle", queue.id), request)?
         };
-        let (valid, all) = parse(request, extras, self.result_bytes_max(extras).await?);
+        let Parsed {
+            valid,
+            only_logs,
+            all,
+        } = parse(request, extras);
         let settling = &Settling {
             queue: &queue,
             request,
             extras: &self.seal(&queue, extras)?,
             replay_key: self.bind_key(&queue, idempotency).await?,
-            has_level_9,
         };
         let settle =
             |route, part: Vec<Indexed>| async move { self.settle_part(settling, route, &part).await };
-        self.apply_to_receipts(&valid, all, settle).await
-    }
-
-    /// The limit of one result. Fails if those within it are too large for one command.
-    async fn result_bytes_max(&self, extras: &[Extras]) -> Result<usize, Error> {
-        let sizes = || extras.iter().filter_map(|it| it.value.as_ref()).map(Bytes::len);
-        let is_small = sizes().all(|bytes| bytes <= SMALL_RESULT_BYTES_MAX);
-        if is_small || !Box::pin(self.router.has_level(FeatureLevel::RELEASE_0_7)).await? {
-            return Ok(SMALL_RESULT_BYTES_MAX);
+        let results = self.apply_to_receipts(&valid, all, settle).await?;
+        if !only_logs.is_empty() {
+            let store = |route, part: Vec<Indexed>| async move {
+                self.store_logs(settling.queue, extras, route, &part).await
+            };
+            // These receipts have failed already, and keep that error.
+            drop(Box::pin(self.apply_to_receipts(&only_logs, results.clone(), store)).await);
         }
-        let bytes: usize = sizes().filter(|bytes| *bytes <= RESULT_BYTES_MAX).sum();
-        if bytes > validate::BATCH_BYTES_MAX {
-            let text = format!(
-                "the results have {bytes} bytes together, and the limit is {}",
-                validate::BATCH_BYTES_MAX
-            );
-            return Err(Error::new(ErrorCode::MessageTooLarge, text));
-        }
-        Ok(RESULT_BYTES_MAX)
+        Ok(results)
     }
 
     fn seal(&self, queue: &Queue, extras: &[Extras]) -> Result<Vec<Extras>, Error> {
@@ -194,18 +124,15 @@ impl Messages {
     }
 }
 
-/// A receipt whose value is too large is in no command, so its log needs one of its own.
-fn logs_of_oversized(results: &[SettleResult], extras: &[Extras]) -> Vec<DeliveryLog> {
-    let logs = results
-        .iter()
-        .zip(extras)
-        .filter_map(|(result, extras)| match result {
-            Err(SettleError::Failed(error)) if error.code == ErrorCode::MessageTooLarge => {
-                extras.log.as_deref()
-            }
-            _ => None,
-        });
-    logs.cloned().collect()
+/// Fails if the results are too large for one command. One that is too large by itself fails alone.
+fn check_result_bytes(extras: &[Extras]) -> Result<(), Error> {
+    let sizes = extras.iter().filter_map(|it| it.value.as_ref()).map(Bytes::len);
+    let bytes: usize = sizes.filter(|bytes| *bytes <= RESULT_BYTES_MAX).sum();
+    if bytes > BATCH_BYTES_MAX {
+        let text = format!("the results have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
+        return Err(Error::new(ErrorCode::MessageTooLarge, text));
+    }
+    Ok(())
 }
 
 /// Also cuts the errors to their limit.
@@ -224,16 +151,18 @@ fn check(request: &mut SettleRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// The receipts to settle, and an error for each item of the request, which their results replace.
-fn parse(
-    request: &SettleRequest,
-    extras: &[Extras],
-    result_bytes_max: usize,
-) -> (Vec<Indexed>, Vec<SettleResult>) {
-    let (mut valid, mut all) = (
-        Vec::new(),
-        vec![Err(SettleError::Malformed); request.receipts.len()],
-    );
+struct Parsed {
+    /// The receipts to settle.
+    valid: Vec<Indexed>,
+    /// The receipts whose value is too large, but whose log is still stored.
+    only_logs: Vec<Indexed>,
+    /// An error for each item of the request, which the results of `valid` replace.
+    all: Vec<SettleResult>,
+}
+
+fn parse(request: &SettleRequest, extras: &[Extras]) -> Parsed {
+    let (mut valid, mut only_logs) = (Vec::new(), Vec::new());
+    let mut all = vec![Err(SettleError::Malformed); request.receipts.len()];
     for (index, (text, action)) in request.receipts.iter().enumerate() {
         let Ok(receipt) = text.parse() else { continue };
         let bytes = extras
@@ -241,15 +170,20 @@ fn parse(
             .and_then(|it| it.value.as_ref())
             .map_or(0, Bytes::len);
         let (field, bytes_max) = match action {
-            SettleAction::Ack => ("result", result_bytes_max),
+            SettleAction::Ack => ("result", RESULT_BYTES_MAX),
             _ => ("progress", PROGRESS_BYTES_MAX),
         };
         if bytes > bytes_max {
             let text = format!("the {field} has {bytes} bytes, and the limit is {bytes_max}");
             all[index] = Err(SettleError::Failed(Error::new(ErrorCode::MessageTooLarge, text)));
+            only_logs.extend(extras[index].log.as_ref().map(|_| (index, receipt)));
         } else {
             valid.push((index, receipt));
         }
     }
-    (valid, all)
+    Parsed {
+        valid,
+        only_logs,
+        all,
+    }
 }

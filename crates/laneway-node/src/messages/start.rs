@@ -2,7 +2,6 @@
 
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::Operation;
-use laneway_raft::FeatureLevel;
 
 use crate::messages::leader::{Apply, Indexed};
 use crate::messages::{Error, Messages, QueueRef, SettleError, validate};
@@ -16,8 +15,6 @@ impl Messages {
         receipts: &[String],
     ) -> Result<Vec<Result<(), SettleError>>, Error> {
         validate::batch("receipts", receipts.len())?;
-        self.check_level_at(FeatureLevel::RELEASE_0_6, "confirming a start")
-            .await?;
         let texts = receipts.iter().enumerate();
         let valid = &Vec::from_iter(texts.filter_map(|(index, text)| Some((index, text.parse().ok()?))));
         self.on_queue(queue, move |queue| async move {

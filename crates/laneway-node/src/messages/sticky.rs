@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_raft::FeatureLevel;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use tokio::time::{Instant, timeout};
@@ -105,9 +104,6 @@ impl Messages {
 
     /// The slot for a send. `None` if the send should scatter.
     pub(super) fn sticky_index(&self, queue: &Arc<Queue>, weight: u64) -> Option<u8> {
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
-            return None;
-        }
         if queue.is_fifo() || queue.single_slot {
             return Some(0);
         }

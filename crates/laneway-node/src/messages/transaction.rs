@@ -130,9 +130,6 @@ impl Messages {
                 match &ops[index].action {
                     MessageOpAction::Ack(receipt) => plan.add_ack(table, &queue, index, receipt)?,
                     MessageOpAction::Send(send) => {
-                        self.require_job_fields(send.job)
-                            .await
-                            .map_err(MessageError::Failed)?;
                         sends.push(index);
                         messages.push(Outgoing::clone(send));
                     }

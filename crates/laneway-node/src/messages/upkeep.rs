@@ -125,29 +125,21 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     if !work.has_queues && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }
-    if known_level(&owner.replicas)? >= FeatureLevel::RELEASE_0_10 && !work.keeps_jobs {
-        leader.propose(MessageCommand::KeepJobs, Bytes::new()).await?;
-    }
+    Box::pin(turn_on_rules(owner, &leader, &work)).await?;
     // One queue's failure must not hold up the others. The next pass retries it.
     let mut error = None;
     for &(queue, limit) in &work.throttled {
         owner.throttling.observe(queue, limit);
     }
-    for &queue in work.priorities.iter().filter(|_| owner.has_controls()) {
+    for &queue in &work.priorities {
         owner.enable_priorities(queue).await;
     }
-    if owner.router.feature_level() >= FeatureLevel::RELEASE_0_4 {
-        for &queue in &work.superseded {
-            let supersede = leader.run(queue, Operation::Control(ControlOp::Supersede));
-            error = supersede.await.err().or(error);
-        }
+    for &queue in &work.superseded {
+        let supersede = leader.run(queue, Operation::Control(ControlOp::Supersede));
+        error = supersede.await.err().or(error);
     }
     for &(queue, cutoff) in &work.expiries {
-        error = leader
-            .expire(queue, cutoff, owner.has_controls())
-            .await
-            .err()
-            .or(error);
+        error = leader.expire(queue, cutoff).await.err().or(error);
     }
     error = Box::pin(move_dead_letters(owner, &leader, &work)).await.or(error);
     if work.trim {
@@ -160,7 +152,13 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     if let Some(now) = work.round {
         error = leader.run_rounds(now).await.err().or(error);
     }
-    error = Box::pin(maintain_records(owner, &leader, &work)).await.or(error);
+    if work.has_packable_jobs {
+        let packed = Box::pin(leader.pack_dormant(owner.dormant_policy())).await;
+        error = packed.err().or(error);
+    }
+    if work.has_records {
+        error = Box::pin(leader.store_packs()).await.err().or(error);
+    }
     let pause = PAUSE + PAUSE_PER_QUEUE * work.queues;
     let is_waiting = work.has_records || !work.throttled.is_empty() || !work.dead_letters.is_empty();
     Ok(match owner.replicas.handle(partition.id) {
@@ -171,13 +169,32 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     })
 }
 
+/// Commits the switches that turn on newer rules in a partition, each once. The rest of a round must wait for
+/// them: without `KeepJobs`, retention would delete jobs that have not ended.
+async fn turn_on_rules(owner: &Messages, leader: &Leader<'_>, work: &Work) -> Result<(), RequestError> {
+    let has_level_10 = known_level(&owner.replicas)? >= FeatureLevel::RELEASE_0_10;
+    // Without a limit on memory, nothing else would bound the records.
+    let has_memory_limit = owner.router.memory.total_bytes() < u64::MAX;
+    for (switch, is_due) in [
+        (MessageCommand::KeepJobs, has_level_10 && !work.keeps_jobs),
+        (
+            MessageCommand::RaiseRecordLimits,
+            has_memory_limit && work.has_low_limits,
+        ),
+        (MessageCommand::FreeCancels, work.needs_free_cancels),
+    ] {
+        if is_due {
+            leader.propose(switch, Bytes::new()).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the last error.
 async fn move_dead_letters(owner: &Messages, leader: &Leader<'_>, work: &Work) -> Option<RequestError> {
     let mut error = None;
-    if owner.router.feature_level() >= FeatureLevel::RELEASE_0_9 {
-        for &queue in &work.dead_jobs {
-            error = owner.keep_dead_jobs(queue).await.err().or(error);
-        }
+    for &queue in &work.dead_jobs {
+        error = owner.keep_dead_jobs(queue).await.err().or(error);
     }
     for &queue in work.dead_letters.iter().chain(&work.dead_jobs) {
         for _ in 0..MOVES_PER_PASS_MAX {
@@ -187,35 +204,6 @@ async fn move_dead_letters(owner: &Messages, leader: &Leader<'_>, work: &Work) -
                 break;
             }
         }
-    }
-    error
-}
-
-/// Returns the last error.
-async fn maintain_records(owner: &Messages, leader: &Leader<'_>, work: &Work) -> Option<RequestError> {
-    let level = owner.router.feature_level();
-    let mut error = None;
-    // Without a limit on memory, nothing else would bound the records.
-    if work.has_low_limits
-        && level >= FeatureLevel::RELEASE_0_8
-        && owner.router.memory.total_bytes() < u64::MAX
-    {
-        error = leader
-            .propose(MessageCommand::RaiseRecordLimits, Bytes::new())
-            .await
-            .err();
-    }
-    if work.needs_free_cancels && level >= FeatureLevel::RELEASE_0_9 {
-        let proposal = leader.propose(MessageCommand::FreeCancels, Bytes::new());
-        error = proposal.await.err().or(error);
-    }
-    if work.has_packable_jobs && level >= FeatureLevel::RELEASE_0_7 {
-        error = leader.pack_dormant(owner.dormant_policy()).await.err().or(error);
-    }
-    if work.has_records && level >= FeatureLevel::RELEASE_0_9 {
-        error = leader.store_packs().await.err().or(error);
-    } else if work.has_records && owner.has_details() {
-        error = leader.pack_jobs().await.err().or(error);
     }
     error
 }
@@ -246,15 +234,11 @@ impl Leader<'_> {
         Ok(())
     }
 
-    async fn expire(&self, queue: QueueId, cutoff: WallTime, counts: bool) -> Result<(), RequestError> {
+    async fn expire(&self, queue: QueueId, cutoff: WallTime) -> Result<(), RequestError> {
         let Some(prefixes) = self.expiry_due(queue, cutoff).await? else {
             return Ok(());
         };
-        let operation = if counts {
-            Operation::Control(ControlOp::Retention(prefixes))
-        } else {
-            Operation::Expire(prefixes)
-        };
+        let operation = Operation::Control(ControlOp::Retention(prefixes));
         Box::pin(self.run_retention(queue, operation)).await
     }
 

@@ -15,7 +15,7 @@ use super::{
 pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
 
 const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=VISIBILITY_SECONDS_MAX;
-pub(super) const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
+const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
 pub(super) const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
 pub(super) const KEEP_SECONDS: RangeInclusive<u32> = 60..=30 * 86_400;
 const QUEUE_NAME_BYTES_MAX: usize = 80;

@@ -1,7 +1,7 @@
 //! The calls between nodes: each verb's number, request type and host, in one table.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -11,10 +11,10 @@ use futures_util::future::BoxFuture;
 use laneway_raft::{FeatureLevel, PeerService};
 use laneway_replica::partition::PushAsk;
 
-use super::Inner;
-use crate::routing::call::{Handler, PeerCall, serve};
+use super::{Inner, previous};
+use crate::routing::call::{Downgraded, Handler, PeerCall, serve};
 use crate::routing::wire::WireError;
-use crate::routing::{GroupVerb, Verb, at_node, fanout};
+use crate::routing::{GroupVerb, Target, Verb, at_node, fanout};
 use crate::{
     access, backup, cluster, dead_letters, encryption, growth, lanes, messages, registry, relay, routing,
     state, transactions, waiting,
@@ -48,13 +48,18 @@ fn serve_envelope(node: &Inner, envelope: Bytes) -> Response<'_> {
 
 macro_rules! verbs {
     (
-        at_leader { $($number:literal $(, level $level:literal)?: $request:ty => $host:ident,)* }
+        at_leader {
+            $($number:literal $(, level $level:literal $(or $downgrade:ident)?)?: $request:ty => $host:ident,)*
+        }
         at_node { $($node_number:literal $(, level $node_level:literal)?: $node_request:ty => $owner:ident,)* }
         retired { $($retired:literal),* }
     ) => {
         $(impl Verb for $request {
             const NUMBER: u8 = $number;
-            $(const LEVEL: FeatureLevel = FeatureLevel($level);)?
+            $(
+                const LEVEL: FeatureLevel = FeatureLevel($level);
+                $(const DOWNGRADE: Option<fn(Self, Target) -> Downgraded> = Some(previous::$downgrade);)?
+            )?
         })*
         $(impl Verb for $node_request {
             const NUMBER: u8 = $node_number;
@@ -80,6 +85,9 @@ macro_rules! verbs {
         #[cfg(test)]
         const AT_NODE: &[(u8, tests::Recode)] = &[$(($node_number, tests::recode::<$node_request>),)*];
 
+        #[cfg(test)]
+        const RETIRED: &[u8] = &[$($retired),*];
+
         #[deny(unreachable_patterns, reason = "two verbs must not share a number")]
         fn dispatch(node: &Inner, from: u16, body: Bytes) -> Response<'_> {
             debug_assert_level(node, &body);
@@ -99,6 +107,7 @@ macro_rules! verbs {
 //
 // A verb that the previous release lacks names its level, unless its caller can do without the response. The
 // caller of a leader must check that the cluster has reached that level, and `ask_node` does so itself.
+// In `level 10 or lease`, `previous::lease` converts the request below that level, so no caller checks.
 verbs! {
     at_leader {
         1: PushAsk => replicas,
@@ -118,7 +127,6 @@ verbs! {
         16: cluster::DescribeGroup => cluster,
         17: cluster::ChangeMember => cluster,
         23: lanes::seek::SeekLanes => replicas,
-        24: lanes::reports::lag::DescribeGroups => replicas,
         25: lanes::reports::busy::BusiestLanes => replicas,
         26: lanes::dead_letters::purge::Purge => replicas,
         27: lanes::reports::browse::Browse => replicas,
@@ -130,25 +138,16 @@ verbs! {
         33: state::traces::FindTraces => replicas,
         34: state::traces::ListTraceNames => replicas,
         35: waiting::Probe => replicas,
-        36: routing::memory::ReplicaFull => replicas,
         37: transactions::state_part::MessageTransact => transactions,
-        38: routing::memory::ReplicaOverfull => replicas,
-        39: messages::jobs::records::ReadFullJob => replicas,
         40: messages::workflows::read::ReadStep => replicas,
-        41: messages::jobs::list::ListJobs => replicas,
         42: messages::lookup::LookUp => replicas,
         43: crate::inspect::lookup::lanes::LookUp => replicas,
         44: messages::jobs::find::FindChosen => replicas,
         45: messages::jobs::find::ReadLabel => replicas,
-        46: messages::lease::LeaseBy => replicas,
         47: access::keys::ListKeys => replicas,
         48: access::audit::ListEvents => replicas,
         49: access::owner::FindOwners => replicas,
-        53: messages::controls::dispatch::DispatchBy => messages,
-        55: messages::lease::LeaseFor => replicas,
-        56: messages::controls::dispatch::DispatchFor => messages,
         60: messages::leader::Apply => replicas,
-        61: messages::lease::Lease => replicas,
         62: messages::lease::Probe => replicas,
         63: messages::counts::Count => replicas,
         64: messages::peek::AdmitPeek => messages,
@@ -156,9 +155,7 @@ verbs! {
         66: messages::redrive::Estimate => replicas,
         67: messages::redrive::Progress => replicas,
         68: messages::redrive::step::Step => messages,
-        69: messages::controls::dispatch::Dispatch => messages,
         70: messages::controls::dispatch::Survey => replicas,
-        71: messages::lease::GrantedLease => replicas,
         72: messages::find::FindTag => replicas,
         73: messages::controls::scheduled::ChangeMessage => replicas,
         74: messages::controls::status::CountControls => replicas,
@@ -170,7 +167,6 @@ verbs! {
         83: dead_letters::failures::Subject => dead_letters,
         89: lanes::rates::leader::UseBurstTokens => lanes,
         93: lanes::reports::queues::UnconfirmedSums => replicas,
-        100: lanes::reports::backlog::MeasureBacklog => replicas,
         101: dead_letters::search::SearchLetters<laneway_core::ids::QueueId> => dead_letters,
         102: dead_letters::lanes::ReadLetter => dead_letters,
         103: dead_letters::search::SearchLetters<dead_letters::messages::MessageHolder> => dead_letters,
@@ -182,7 +178,6 @@ verbs! {
         112: lanes::controls::purge::PurgeLanes => replicas,
         113: dead_letters::step::CountV1 => dead_letters,
         114: dead_letters::step::StepV1 => dead_letters,
-        120: messages::jobs::records::ReadJob => replicas,
         121: messages::jobs::records::HasJob => replicas,
         122: messages::workflows::change::ChangeWorkflow => replicas,
         123: messages::workflows::read::ReadWorkflow => replicas,
@@ -191,7 +186,6 @@ verbs! {
         127: messages::jobs::delete::DeleteFinished => replicas,
         128: messages::jobs::packs::delete::PackedSlots => replicas,
         129: messages::jobs::packs::delete::DeleteInPacks => replicas,
-        119: messages::jobs::list::ListTenantJobs => replicas,
         130: routing::catalog::AwaitCatalog => replicas,
         131: waiting::Subscribe => waiters,
         132: cluster::placement::ChangeLayout => cluster,
@@ -203,7 +197,6 @@ verbs! {
         137: waiting::SubscribeEnd => waiters,
         138: messages::receive::oldest::ReadAges => replicas,
         145: waiting::ProveWatched => waiters,
-        148: messages::controls::dispatch::DispatchAmong => messages,
         150: routing::slots::PartitionCount => replicas,
         151: growth::SplitPartition => replicas,
         152: growth::Obstacle => growth,
@@ -218,18 +211,18 @@ verbs! {
         183: dead_letters::step::InErrorGroup<dead_letters::step::Step> => dead_letters,
         184: messages::peek_scan::ScanStuck => replicas,
         190: messages::subscriptions::status::ReadStatuses => messages,
-        187: messages::jobs::list::ListOpenJobs => replicas,
-        167: messages::jobs::select::ListWithArguments => replicas,
         168: messages::jobs::packs::count::CountJobs => replicas,
         177, level 10: messages::jobs::select::bodies::ReadBodies => replicas,
-        188: messages::jobs::store_logs::ReadLog => replicas,
         189: messages::jobs::running::ReadRunning => replicas,
         116: messages::jobs::lists::append::AppendEntries => replicas,
         117: messages::jobs::lists::read::ReadList => replicas,
-        197: messages::jobs::records::ReadLargeJob => replicas,
         198: messages::jobs::sleep::SleepJobs => replicas,
         199: messages::jobs::find::FindUnique => replicas,
         178, level 10: messages::jobs::find::FindAllChosen => replicas,
+        179, level 10 or lease: messages::lease::LeaseRequest => replicas,
+        193, level 10 or dispatch: messages::controls::dispatch::Dispatch => messages,
+        194, level 10 or list_jobs: messages::jobs::list::ListJobs => replicas,
+        195, level 10 or read_job: messages::jobs::records::ReadJob => replicas,
         200: crate::quotas::measure::Measure => replicas,
         201: crate::quotas::measure::CountNewLanes => replicas,
         202: cluster::placement::CancelChange => cluster,
@@ -275,6 +268,22 @@ verbs! {
         252: messages::dev::EndLease => replicas,
         253: messages::dev::PrepareAdvance => replicas,
         254: super::dev::advance::HasWorkDue => replicas,
+        // The next release retires these.
+        61: previous::PlainLease => replicas,
+        71: previous::GrantedLease => replicas,
+        46: previous::LeaseBy => replicas,
+        55: previous::LeaseFor => replicas,
+        69: previous::PlainDispatch => messages,
+        53: previous::DispatchBy => messages,
+        56: previous::DispatchFor => messages,
+        148: previous::DispatchAmong => messages,
+        41: previous::ListAllJobs => replicas,
+        187: previous::ListOpenJobs => replicas,
+        119: previous::ListTenantJobs => replicas,
+        167: previous::ListWithArguments => replicas,
+        39: previous::ReadFullJob => replicas,
+        197: previous::ReadLargeJob => replicas,
+        188: previous::ReadLog => replicas,
     }
     at_node {
         15: cluster::Founded => cluster,
@@ -282,8 +291,6 @@ verbs! {
         22: cluster::corruption::MarkCorrupt => cluster,
         50: encryption::KeyIds => keyring,
         51: crate::inspect::workers::ListWorkers => inspector,
-        52: crate::inspect::nodes::ReadFullMemory => inspector,
-        54: messages::history::ReadNames => messages,
         57: encryption::ListMasterKeys => keyring,
         81: relay::Relayed => relay,
         94: messages::controls::dispatch::SurveyNode => messages,
@@ -316,11 +323,10 @@ verbs! {
         211: cluster::replica_views::ReadReplicaViews => cluster,
         216: crate::inspect::history::ReadHistory => inspector,
         217: transactions::running::IsRunning => transactions,
-        219: crate::inspect::throughput::ReadTraffic => inspector,
         249: waiting::lost::RelayLost => waiters,
         250: messages::queue_expiry::ListUsedQueues => messages,
     }
-    retired { 18, 19, 20, 108, 124 }
+    retired { 18, 19, 20, 24, 36, 38, 52, 54, 100, 108, 120, 124, 219 }
 }
 
 // Only these requests may be sent to a group without a route. All others are for slots.
@@ -350,14 +356,9 @@ impl GroupVerb for growth::SplitPartition {}
 impl GroupVerb for routing::Confirm {}
 impl GroupVerb for routing::catalog::AwaitCatalog {}
 impl GroupVerb for routing::memory::ReplicaExcess {}
-impl GroupVerb for routing::memory::ReplicaFull {}
-impl GroupVerb for routing::memory::ReplicaOverfull {}
 
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::controls::dispatch::Dispatch {}
-impl GroupVerb for messages::controls::dispatch::DispatchAmong {}
-impl GroupVerb for messages::controls::dispatch::DispatchBy {}
-impl GroupVerb for messages::controls::dispatch::DispatchFor {}
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive::coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::retry::EndPause {}
@@ -366,9 +367,7 @@ impl GroupVerb for messages::subscriptions::status::ReadStatuses {}
 // These act on whichever rows the partition has. A caller that must cover every slot sends them by route.
 impl GroupVerb for lanes::plain::PlainCommand {}
 impl GroupVerb for lanes::pop::Claim {}
-impl GroupVerb for messages::lease::Lease {}
-impl GroupVerb for messages::lease::LeaseBy {}
-impl GroupVerb for messages::lease::LeaseFor {}
+impl GroupVerb for messages::lease::LeaseRequest {}
 impl GroupVerb for messages::receive::oldest::ReadAges {}
 impl GroupVerb for waiting::Subscribe {}
 

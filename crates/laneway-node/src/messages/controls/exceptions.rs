@@ -1,4 +1,4 @@
-//! Pausing and limiting one group of a standard queue. Needs feature level 8.
+//! Pausing and limiting one group of a standard queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::{CatalogVersion, QueueId};
 use laneway_core::internal::controls::{Limit, UNTIL_RESUMED};
 use laneway_core::messages::{AdminAction, QueueAction};
-use laneway_raft::FeatureLevel;
 
 use crate::api::RequestError;
 use crate::background::Next;
@@ -92,8 +91,6 @@ impl Messages {
                  for a fifo queue, use limits.perKey, or /v1/lanes/stuck",
             ));
         }
-        self.check_level_at(FeatureLevel::RELEASE_0_8, "managing a queue's groups")
-            .await?;
         Ok(queue)
     }
 

@@ -1,4 +1,4 @@
-//! Lists the groups of a standard queue, the largest first. Needs feature level 8.
+//! Lists the groups of a standard queue, the largest first.
 //!
 //! One call asks each partition for its next largest groups, and a second counts those of the page. A group
 //! is nearly always in one slot. One in several has the rank of its largest share, so it is listed once.

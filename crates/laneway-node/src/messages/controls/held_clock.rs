@@ -31,7 +31,7 @@ impl SharedJump {
     }
 }
 
-/// Asks a node for its system clock, if it ignores that. Needs feature level 6.
+/// Asks a node for its system clock, if it ignores that.
 #[derive(Debug)]
 pub(crate) struct ReadHeldClock;
 unit_body!(ReadHeldClock);

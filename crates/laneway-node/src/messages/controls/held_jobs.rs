@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::PRIORITY_MAX;
 use laneway_core::internal::jobs::{JobId, JobState, JobView};
 use laneway_core::messages::Position;
-use laneway_raft::FeatureLevel;
 
 use crate::messages::Messages;
 use crate::messages::controls::status::Wait;
@@ -40,19 +38,12 @@ impl Messages {
         let Ok(Ok((views, counts))) = tokio::time::timeout(EXPLAIN_TIMEOUT, views).await else {
             return Vec::new();
         };
-        // An older leader reports no priority.
-        let has_priorities = self.router.feature_level() >= FeatureLevel::RELEASE_0_8;
         let mut holds = Vec::new();
         for (position, view) in views {
-            let priority = if has_priorities {
-                view.priority
-            } else {
-                PRIORITY_MAX
-            };
             let wait = match view.waits_for {
                 // It is due and about to be released, or its state has changed since it was read.
                 Some(Wait::Time | Wait::Retry | Wait::UniqueKey) => None,
-                own => own.or_else(|| counts.holds(priority)),
+                own => own.or_else(|| counts.holds(view.priority)),
             };
             holds.extend(jobs.get(&position).copied().zip(wait));
         }

@@ -3,11 +3,9 @@
 use laneway_core::ids::QueueId;
 use laneway_core::internal::controls::{ControlOp, Due, Flag, PRIORITY_MAX};
 use laneway_core::messages::{AdminAction, Operation, QueueAction};
-use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use tokio::time::timeout_at;
 
-use crate::api::{ErrorClass, RequestError};
 use crate::messages::leader::Apply;
 use crate::messages::outgoing::Outgoing;
 use crate::messages::{Error, Messages, Queue, QueuePatch, WallTime, jobs, validate};
@@ -61,34 +59,6 @@ impl Messages {
 
     pub fn now(&self) -> WallTime {
         WallTime(self.replicas.clock.wall_us())
-    }
-
-    /// Whether the cluster's feature level allows job controls.
-    pub fn has_controls(&self) -> bool {
-        self.router.feature_level() >= FeatureLevel::RELEASE_0_3
-    }
-
-    /// Rejects job controls below feature level 3.
-    pub async fn require_controls(&self, feature: &str) -> Result<(), RequestError> {
-        Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, feature)).await
-    }
-
-    /// [`Self::require_controls`] for the errors of message queues, which have no code for a conflict.
-    pub(in crate::messages) async fn check_level(&self, feature: &str) -> Result<(), Error> {
-        self.check_level_at(FeatureLevel::RELEASE_0_3, feature).await
-    }
-
-    pub(in crate::messages) async fn check_level_at(
-        &self,
-        level: FeatureLevel,
-        feature: &str,
-    ) -> Result<(), Error> {
-        Box::pin(self.router.require_level(level, feature))
-            .await
-            .map_err(|error| match error.class {
-                ErrorClass::Conflict => Error::invalid(error.message),
-                _ => error.into(),
-            })
     }
 
     /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats

@@ -144,7 +144,6 @@ impl Messages {
         deletes_dead_letter: bool,
     ) -> Result<Result<WallTime, Unchanged>, Error> {
         due.map_or(Ok(()), |due| self.check_due(due))?;
-        self.check_level("changing a message").await?;
         let queue = self.queue(queue).await?;
         self.compare_clocks(&[due], |due| *due).await;
         let due = due.map(|due| self.in_cluster_time(due));

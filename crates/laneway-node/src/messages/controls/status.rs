@@ -9,7 +9,6 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::messages::{DeliveryState, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::Stamps;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -223,9 +222,9 @@ impl ControlView {
 }
 
 impl Messages {
-    /// The job counts of each queue. Empty below feature level 3.
+    /// The job counts of each queue.
     pub async fn control_counts(&self, queues: &[Arc<Queue>]) -> Result<Vec<ControlCounts>, Error> {
-        if !self.has_controls() || queues.is_empty() {
+        if queues.is_empty() {
             return Ok(Vec::new());
         }
         let mut sums = vec![ControlCounts::default(); queues.len()];
@@ -248,13 +247,6 @@ impl Messages {
         filter: PeekFilter,
         page: &PageRequest,
     ) -> Result<Page<(PeekedMessage, ControlView)>, RequestError> {
-        if matches!(filter, PeekFilter::Stuck) {
-            Box::pin(
-                self.router
-                    .require_level(FeatureLevel::RELEASE_0_8, "listing stuck messages"),
-            )
-            .await?;
-        }
         let (queue, Page { items, next_cursor }) =
             self.peek_stored(queue, filter, page).await.map_err(failed)?;
         let items = items
@@ -300,7 +292,7 @@ impl Messages {
         positions: Vec<Position>,
     ) -> Result<(BTreeMap<Position, ControlView>, ControlCounts), RequestError> {
         let (mut states, mut counts) = (BTreeMap::new(), ControlCounts::default());
-        if !self.has_controls() || positions.is_empty() {
+        if positions.is_empty() {
             return Ok((states, counts));
         }
         // Without priorities or a limit on the whole queue, a message's own partition knows everything.

@@ -1,4 +1,4 @@
-//! Counting the jobs that match a filter, and acting on them in batches. Needs feature level 8.
+//! Counting the jobs that match a filter, and acting on them in batches.
 //!
 //! A listing descends by the time of a job's end or send, so a cursor never reaches a job that was sent or
 //! ended later. Each command names the position that the job's message had in the listing, so it does nothing
@@ -12,7 +12,6 @@ use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::jobs::{JobEnd, JobId, JobKey, JobState, JobView, JobWait};
 use laneway_core::internal::{Intervened, MessageAction};
 use laneway_core::messages::{MessageReply, Operation, Position, Rejection};
-use laneway_raft::FeatureLevel;
 
 use super::errors::{done_but_unread, failed};
 use super::list::{format_cursor, resume};
@@ -126,8 +125,6 @@ impl Messages {
     ) -> Response<'a, MatchedJobs> {
         Box::pin(async move {
             resume(&mut selection.filter, cursor)?;
-            let what = "counting or changing jobs by a filter";
-            self.router.require_level(FeatureLevel::RELEASE_0_8, what).await?;
             if let Some(action) = action {
                 selection.filter.state = action.state(selection.filter.state)?;
                 self.router.catalog_up_to_date().await?;

@@ -21,7 +21,7 @@ const HESITATION_MILLIS_MAX: u64 = 50;
 
 type Names = BTreeSet<Box<str>>;
 
-/// Asks a node which of these names its workers of a queue declare. Needs feature level 9.
+/// Asks a node which of these names its workers of a queue declare.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FindDeclared(QueueId, Names);
 

@@ -10,13 +10,12 @@ use futures_util::future::try_join_all;
 use laneway_core::ids::{PartitionId, Slot};
 use laneway_core::internal::jobs::{DeleteRecords, JobView, PackId, RecordFilter, RecordKind};
 use laneway_core::messages::{MessageCommand, MessageReply};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
 use super::errors::{failed, has_dead_letter, undeletable};
 use super::packs::delete::{DeleteInPacks, format_cursor, parse_cursor};
-use super::records::{ReadJob, Response};
+use super::records::Response;
 use crate::api::RequestError;
 use crate::messages::leader::Leader;
 use crate::messages::{Error, Messages};
@@ -46,9 +45,6 @@ impl Messages {
             }
             let from = cursor.map_or(Ok(0), |text| u128::from_str_radix(text, 16));
             let from = from.map_err(|_| failed(Error::invalid_cursor()))?;
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_5, "deleting finished jobs or workflows")
-                .await?;
             let find = FindFinished {
                 filter: filter.clone(),
                 from,
@@ -73,28 +69,20 @@ impl Messages {
     /// meanwhile.
     pub fn delete_job<'a>(&'a self, job: &'a JobView) -> Response<'a, ()> {
         Box::pin(async move {
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_5, "deleting a job")
-                .await?;
             undeletable(&job.record).map_or(Ok(()), Err)?;
             self.delete_ids(RecordKind::Job, 0, &[job.id.0]).await?;
-            if job.record.position.is_some() {
-                let read = ReadJob(job.record.project.to_string(), job.id);
-                if let Some(kept) = self.router.at_slot(job.id.slot(), read).await? {
-                    return Err(undeletable(&kept.job.record).unwrap_or_else(has_dead_letter));
-                }
+            if job.record.position.is_some()
+                && let Some(kept) = self.find_job(&job.record.project, job.id, false).await?
+            {
+                return Err(undeletable(&kept.job.record).unwrap_or_else(has_dead_letter));
             }
-            if self.router.has_level(FeatureLevel::RELEASE_0_9).await? {
-                self.router
-                    .at_slot(job.id.slot(), DeleteInPacks::Job(job.id))
-                    .await?;
-            }
+            self.router
+                .at_slot(job.id.slot(), DeleteInPacks::Job(job.id))
+                .await?;
             Ok(())
         })
     }
-}
 
-impl Messages {
     /// Fills up a batch that has `done` records.
     async fn delete_packed(
         &self,
@@ -103,11 +91,8 @@ impl Messages {
         done: usize,
         dry_run: bool,
     ) -> Result<DeletedBatch, RequestError> {
-        let (count, next) = if self.router.has_level(FeatureLevel::RELEASE_0_9).await? {
-            Box::pin(self.delete_in_packs(filter, from, BATCH_MAX.saturating_sub(done), dry_run)).await?
-        } else {
-            (0, None)
-        };
+        let room = BATCH_MAX.saturating_sub(done);
+        let (count, next) = Box::pin(self.delete_in_packs(filter, from, room, dry_run)).await?;
         Ok(DeletedBatch {
             count: (done + count) as u64,
             next_cursor: next.map(format_cursor),

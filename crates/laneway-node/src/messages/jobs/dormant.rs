@@ -41,7 +41,6 @@ impl Messages {
 }
 
 impl Leader<'_> {
-    /// Needs feature level 7.
     pub(crate) async fn pack_dormant(&self, mut policy: DormantPolicy) -> Result<(), RequestError> {
         if self.fullness().level >= Level::Full {
             policy.awake_max = 0;

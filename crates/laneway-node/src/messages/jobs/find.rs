@@ -5,7 +5,6 @@ mod repeats;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::jobs::{EntryKind, JobId, JobRef, PackKey};
 use laneway_core::messages::Position;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -34,14 +33,11 @@ impl Messages {
         project: &str,
         chosen: u128,
     ) -> Result<Option<JobId>, RequestError> {
-        if !self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
-            return Ok(None);
-        }
         let found = self.router.ask_all(FindChosen(JobId::of_chosen(project, chosen)));
         Ok(found.await?.into_iter().flatten().next())
     }
 
-    /// The job that holds a unique key. Needs feature level 7.
+    /// The job that holds a unique key.
     pub fn unique_job<'a>(
         &'a self,
         queue: &'a QueueRef,
@@ -51,9 +47,6 @@ impl Messages {
         Box::pin(async move {
             let queue = self.queue(queue).await.map_err(failed)?;
             validate::text("uniqueKey", Some(key), validate::ID_CHARS_MAX).map_err(failed)?;
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_7, "finding a job by its key")
-                .await?;
             let hash = unique_hash(group, key);
             let keys = Keys {
                 group,
@@ -69,14 +62,9 @@ impl Messages {
         })
     }
 
-    /// The caller has found the message, and may read it. Empty below feature level 5.
+    /// The caller has found the message, and may read it.
     pub fn job_label(&self, message: Position) -> Response<'_, JobLabel> {
-        Box::pin(async move {
-            if !self.router.has_level(FeatureLevel::RELEASE_0_5).await? {
-                return Ok(JobLabel::default());
-            }
-            self.router.at_slot(message.lane.slot(), ReadLabel(message)).await
-        })
+        Box::pin(self.router.at_slot(message.lane.slot(), ReadLabel(message)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! A job's output and memos, and the stored form of their entries. They need feature level 9.
+//! A job's output and memos, and the stored form of their entries.
 
 pub(crate) mod append;
 pub(crate) mod cursor;
@@ -8,11 +8,9 @@ pub(crate) mod read;
 
 use bytes::Bytes;
 use laneway_core::internal::jobs::Attempt;
-use laneway_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-use crate::api::RequestError;
-use crate::messages::{Messages, WallTime};
+use crate::messages::WallTime;
 
 /// The first place of some output, and the place after its last.
 pub type Span = [u32; 2];
@@ -58,13 +56,6 @@ impl Run {
             started: WallTime(u64::from_str_radix(started, 16).ok()?),
             attempt: u32::from_str_radix(attempt, 16).ok()?,
         })
-    }
-}
-
-impl Messages {
-    async fn require_lists(&self) -> Result<(), RequestError> {
-        let what = "a job's memos, output or events";
-        Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_9, what)).await
     }
 }
 

@@ -78,7 +78,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn merge(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self) {
         self.counts
             .iter_mut()
             .zip(other.counts)

@@ -1,5 +1,5 @@
-//! Finished jobs on disk. The modules are about record packs, and this file about the packs of feature levels
-//! 5 to 8, whose frame lists the id and the encoded [`FullJob`] of each job.
+//! Finished jobs on disk. The modules are about record packs. This file reads the packs that releases 0.5 to
+//! 0.8 wrote, whose frame lists the id and the encoded [`FullJob`] of each job.
 
 pub(crate) mod count;
 pub(crate) mod delete;
@@ -10,26 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use laneway_core::ids::Offset;
-use laneway_core::internal::jobs::{JobId, JobView, NewPack, PackFrame};
+use laneway_core::internal::jobs::{JobId, PackFrame};
 use laneway_core::internal::state::value_lane;
-use laneway_core::messages::MessageCommand;
 use laneway_storage::codec::{self, DecodeError};
 
 pub(crate) use self::read::decode_job;
 use super::records::{FullJob, JobStatus};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::messages::leader::Leader;
-use crate::messages::payloads::write_block;
 use crate::routing::unreadable;
-
-/// A pack ends with the job that reaches this size, since reading one job reads them all.
-const FRAME_BYTES_MAX: u64 = 256 << 10;
 
 /// Tells a pack from other payloads.
 const MARK: &[u8] = b"pack";
-
-const PACKS_PER_COMMAND_MAX: usize = 8;
-const COMMANDS_PER_PASS_MAX: usize = 16;
 
 pub(crate) fn moved() -> RequestError {
     let message = "a finished job was moved while it was read; retry";
@@ -37,37 +29,6 @@ pub(crate) fn moved() -> RequestError {
 }
 
 impl Leader<'_> {
-    /// Needs feature level 5.
-    pub(crate) async fn pack_jobs(&self) -> Result<(), RequestError> {
-        for _ in 0..COMMANDS_PER_PASS_MAX {
-            let policy = self.fullness().pack_policy();
-            let due = self.query(move |tables, now| {
-                let due = tables.packs_due(now.wall, policy).take(PACKS_PER_COMMAND_MAX);
-                let view = |(_, id)| tables.job_view(id, now.wall);
-                due.map(|keys| keys.into_iter().filter_map(view).collect())
-                    .collect()
-            });
-            let due: Vec<Vec<JobView>> = due.await?;
-            if due.is_empty() || self.replicas.check_disk().is_err() {
-                break;
-            }
-            let (mut packs, mut blob) = (Vec::new(), Vec::new());
-            for jobs in due {
-                let whole = async {
-                    self.with_values(self.with_attempts(jobs).await?, FRAME_BYTES_MAX, true)
-                        .await
-                };
-                match whole.await {
-                    // One of them was deleted meanwhile.
-                    Err(error) if error.is(ErrorCode::Retry) => {}
-                    jobs => packs.push(pack(jobs?, &mut blob)),
-                }
-            }
-            self.propose(MessageCommand::PackJobs(packs), blob.into()).await?;
-        }
-        Ok(())
-    }
-
     /// Reads what `keep` leaves of jobs from their frames. A job is missing if its pack has been removed
     /// meanwhile.
     pub(super) async fn unpack(
@@ -91,19 +52,6 @@ impl Leader<'_> {
             }
         }
         Ok(all)
-    }
-}
-
-fn pack(jobs: Vec<JobStatus>, blob: &mut Vec<u8>) -> NewPack {
-    let key = |JobStatus { job, .. }: &JobStatus| Some((job.record.end?.0, job.id));
-    let keys = jobs.iter().filter_map(key).collect();
-    let encode = |status: JobStatus| (status.job.id, Bytes::from(codec::encode(&FullJob::from(status))));
-    let frame = codec::encode(&jobs.into_iter().map(encode).collect::<Vec<_>>());
-    NewPack {
-        jobs: keys,
-        block: write_block(blob, |blob| {
-            codec::push_frame(blob, "", None, None, &[MARK, &frame].concat())
-        }),
     }
 }
 
@@ -133,7 +81,7 @@ pub(crate) fn packed_values(payload: &Bytes) -> impl Iterator<Item = Bytes> {
 #[cfg(test)]
 mod tests {
     use laneway_core::ids::{MessageId, QueueId};
-    use laneway_core::internal::jobs::{JobEnd, JobRecord, JobState, PackWriter};
+    use laneway_core::internal::jobs::{JobEnd, JobRecord, JobState, JobView, PackWriter};
     use laneway_core::time::WallTime;
 
     use super::*;
@@ -177,12 +125,6 @@ mod tests {
             log: None,
         };
         let stored = b"pack\x01\x01\x09\x20\x01\x09\x03\x02\x01p\x01q\x03\x04\x05\0\x01\x06\0\x07\0\0\0\0\x08\0\0\0\x01\x01r\0\0\x01\x01a";
-        let mut blob = Vec::new();
-        pack(vec![status.clone()], &mut blob);
-        assert_eq!(
-            codec::frames(&blob.into()).next().unwrap().unwrap().payload,
-            stored[..]
-        );
         assert_eq!(unpack(stored, |_| true).unwrap(), std::slice::from_ref(&status));
         assert!(packed_values(&stored[..].into()).eq(["r", "a"]));
 

@@ -2,7 +2,6 @@
 
 use laneway_core::internal::controls::Flag;
 use laneway_core::internal::jobs::{JobOptions, JobSpec, SenderId};
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 
 use crate::api::RequestError;
@@ -14,9 +13,6 @@ pub(super) const ARGUMENT_BYTES_MAX: usize = 4 << 10;
 
 /// Precedes the stored arguments, which could otherwise pass for an encrypted payload.
 pub(super) const ARGUMENTS_MARK: &[u8] = b" ";
-
-/// The fields that need feature level 5.
-pub(crate) const FIELDS: &str = "jobId, maxAttempts or backoff";
 
 /// A job's options, before its arguments have their place in a blob.
 pub(crate) struct Described {
@@ -87,20 +83,6 @@ pub(crate) fn check(
 }
 
 impl Messages {
-    /// Rejects a request below the feature level that its fields need.
-    pub async fn require_job_fields(&self, job: JobRequest) -> Result<(), RequestError> {
-        if job.is_set() {
-            Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_5, FIELDS)).await?;
-        }
-        Ok(())
-    }
-
-    /// Whether new records have details, as far as this node knows.
-    pub(crate) fn has_details(&self) -> bool {
-        self.router.feature_level() >= FeatureLevel::RELEASE_0_5
-    }
-
-    /// The caller has learned the level, which decides whether the record keeps its tenant.
     pub(crate) fn describe(&self, queue: &Queue, outgoing: &Outgoing) -> Result<Described, RequestError> {
         let Outgoing {
             message,
@@ -110,13 +92,10 @@ impl Messages {
         } = outgoing;
         let encrypts = controls.encrypts || queue.is_encrypted();
         let group = message.group_id.as_deref().or(message.tenant.as_deref());
-        let group =
-            group.filter(|_| !queue.is_fifo() && self.router.feature_level() >= FeatureLevel::RELEASE_0_8);
+        let group = group.filter(|_| !queue.is_fifo());
         let mut job = *job;
         // A queue for failed jobs gets none of its own, or a chain of them would pass the quota.
-        job.retry.is_binding = job.retry.attempts_max.is_some()
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
-            && !queue.has(Flag::KeepsDeadJobs);
+        job.retry.is_binding = job.retry.attempts_max.is_some() && !queue.has(Flag::KeepsDeadJobs);
         Described::new(job, group, &message.attributes, &message.body, |arguments| {
             self.keyring.seal_body(&queue.name, arguments, encrypts)
         })

@@ -6,7 +6,6 @@ use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::jobs::{JobId, JobRetry, KEEP_SECONDS_DEFAULT, RestoredJob};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
-use laneway_raft::FeatureLevel;
 use tracing::warn;
 
 use super::request::Described;
@@ -16,7 +15,6 @@ use crate::messages::header::{DeadJob, Header};
 use crate::messages::leader::Leader;
 use crate::messages::outgoing::JobRequest;
 use crate::messages::{Stored, WallTime, is_sealed_body};
-use crate::routing::features::known_level;
 
 impl DeadJob {
     fn of(tables: &MessageTables, queue: QueueId, position: Position, now: WallTime) -> Option<Box<Self>> {
@@ -73,7 +71,7 @@ impl<'a> Restoration<'a> {
         let carried = stored.is_job().then(|| stored.replace_dead_job(None))?;
         let letter = stored.envelope.dead_letter.as_ref()?;
         let queue = letter.source.queue_id();
-        // A dead letter from before feature level 8 carries none, but most ids follow from the message.
+        // A dead letter that 0.7 or earlier wrote carries none, but most ids follow from the message.
         let assumed = || DeadJob {
             id: JobId::of(position.lane.slot(), queue, stored.id()),
             keep_seconds: KEEP_SECONDS_DEFAULT,
@@ -124,7 +122,7 @@ impl<'a> Restoration<'a> {
     /// A full node restores nothing, because the replay may be what empties it.
     pub(crate) async fn commit(self, leader: &Leader<'_>, holder: QueueId) -> Result<(), RequestError> {
         let count = self.jobs.len();
-        if count == 0 || known_level(leader.replicas)? < FeatureLevel::RELEASE_0_8 {
+        if count == 0 {
             return Ok(());
         }
         let command = MessageCommand::on(holder, Operation::Control(ControlOp::RestoreJobs(self.jobs)));
@@ -148,7 +146,6 @@ impl Leader<'_> {
     ) -> Result<Vec<Option<Stored>>, RequestError> {
         let mut messages = self.read(positions.clone(), bytes_max).await?;
         let failures = self.recent_failures(positions.clone()).await?;
-        let is_carried = known_level(self.replicas)? >= FeatureLevel::RELEASE_0_8;
         let jobs = self.query(move |tables, now| {
             Vec::from_iter(
                 positions
@@ -160,7 +157,7 @@ impl Leader<'_> {
         for ((stored, failures), job) in messages.iter_mut().zip(failures).zip(jobs) {
             let Some(stored) = stored else { continue };
             stored.failures.extend(failures);
-            if is_carried && stored.is_job() {
+            if stored.is_job() {
                 stored.replace_dead_job(job);
             }
         }

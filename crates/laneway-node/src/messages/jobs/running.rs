@@ -1,5 +1,4 @@
-//! Reading what a gateway must know of deliveries in flight, with one call to their partition's leader. Needs
-//! feature level 9.
+//! Reading what a gateway must know of deliveries in flight, with one call to their partition's leader.
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};

@@ -34,7 +34,7 @@ pub struct Extras {
     pub value: Option<Bytes>,
     /// Only for a nack.
     pub reason: Option<NackReason>,
-    /// Only for a nack. They are ignored below feature level 9.
+    /// Only for a nack.
     pub details: Option<Box<Details>>,
     pub log: Option<Arc<DeliveryLog>>,
 }
@@ -62,7 +62,6 @@ pub(in crate::messages) struct Settling<'a> {
     /// Empty, or one for each item of the request.
     pub(in crate::messages) extras: &'a [Extras],
     pub(in crate::messages) replay_key: Option<u128>,
-    pub(in crate::messages) has_level_9: bool,
 }
 
 /// What a gateway has read for the receipts of one partition.
@@ -91,7 +90,7 @@ impl Messages {
         part: &[Indexed],
     ) -> Option<Result<MessageReply, Error>> {
         let mut prepared = Prepared::default();
-        if settling.has_level_9 && part.iter().any(|(index, _)| settling.needs_read(*index)) {
+        if part.iter().any(|(index, _)| settling.needs_read(*index)) {
             prepared = match Box::pin(self.prepare(settling, route, part)).await? {
                 Ok(prepared) => prepared,
                 Err(error) => return Some(Err(error)),
@@ -110,6 +109,26 @@ impl Messages {
                 .fetch_add(left_out as u64, Ordering::Relaxed);
         }
         Some(reply)
+    }
+
+    /// Stores the logs of one partition's receipts, and settles none. `None` if they must be routed again.
+    pub(in crate::messages) async fn store_logs(
+        &self,
+        queue: &Queue,
+        extras: &[Extras],
+        route: Route,
+        part: &[Indexed],
+    ) -> Option<Result<MessageReply, Error>> {
+        let settling = Settling {
+            queue,
+            request: &SettleRequest {
+                receipts: Vec::new(),
+                lenient: false,
+            },
+            extras,
+            replay_key: None,
+        };
+        self.settle_part(&settling, route, part).await
     }
 
     /// A partition that cannot be read fails its receipts, so that the worker sends their logs again.
@@ -234,11 +253,6 @@ impl Settling<'_> {
             settle: Settle { receipts, lenient },
             parts,
         };
-        Apply::new(
-            self.queue,
-            self.replay_key,
-            settlement.into_stored(self.has_level_9),
-        )
-        .with_blob(blob)
+        Apply::new(self.queue, self.replay_key, settlement.into_stored()).with_blob(blob)
     }
 }

@@ -7,19 +7,16 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::{ControlOp, Due, Requeue, RequeueTo};
 use laneway_core::internal::jobs::{Sleep, SleepCopy, SleepError};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position, Rejection};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
-use super::settling::{Extras, Settling};
+use super::settling::Extras;
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::by_partition::{Part, PartReply, Results};
 use crate::messages::leader::Leader;
 use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
-use crate::messages::{
-    Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, SettleRequest, validate,
-};
+use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, validate};
 use crate::routing::{AtLeader, RetryDeadline, Route};
 
 impl Messages {
@@ -29,18 +26,12 @@ impl Messages {
         &'a self,
         queue: &'a QueueRef,
         sleeps: &'a [(String, u32)],
-        mut logs: Vec<Extras>,
+        logs: Vec<Extras>,
     ) -> BoxFuture<'a, Result<Results, Error>> {
         Box::pin(async move {
             validate::batch("receipts", sleeps.len())?;
             for (_, seconds) in sleeps {
                 self.check_due(Due::AfterSeconds(*seconds))?;
-            }
-            if logs.iter().any(|it| it.log.is_some())
-                && !self.router.has_level(FeatureLevel::RELEASE_0_9).await?
-            {
-                let logs = logs.drain(..).filter_map(|it| it.log.map(Arc::unwrap_or_clone));
-                self.store_logs(queue, logs.collect()).await;
             }
             let logs = &logs[..];
             self.on_queue(queue, move |queue| self.sleep_in(queue, sleeps, logs))
@@ -54,12 +45,6 @@ impl Messages {
         sleeps: &[(String, u32)],
         logs: &[Extras],
     ) -> Result<Results, Error> {
-        match self.check_level_at(FeatureLevel::RELEASE_0_7, "a sleep").await {
-            Err(error) if error.code == ErrorCode::InvalidRequest => {
-                return Ok(vec![Err(SettleError::Failed(error)); sleeps.len()]);
-            }
-            checked => checked?,
-        }
         let mut pending: Vec<(usize, Receipt)> = Vec::new();
         for (index, (text, _)) in sleeps.iter().enumerate() {
             pending.extend(text.parse::<Receipt>().ok().map(|receipt| (index, receipt)));
@@ -72,7 +57,10 @@ impl Messages {
         let (queue, all) = (&*queue, vec![Err(SettleError::Malformed); sleeps.len()]);
         let slept = self.by_partition(all, &pending, calls_max, |route, part: Part| {
             Box::pin(async move {
-                if let Err(error) = self.log_before_sleep(queue, logs, route, &part).await? {
+                let has_log = |(at, _): &(usize, Receipt)| logs.get(*at).is_some_and(|it| it.log.is_some());
+                if part.iter().any(has_log)
+                    && let Err(error) = self.store_logs(queue, logs, route, &part).await?
+                {
                     return Some(Err(error));
                 }
                 let request = SleepJobs {
@@ -84,33 +72,6 @@ impl Messages {
             })
         });
         slept.await
-    }
-
-    /// A sleep has a command of its own, so its logs travel in a settle without receipts.
-    async fn log_before_sleep(
-        &self,
-        queue: &Queue,
-        extras: &[Extras],
-        route: Route,
-        part: &[(usize, Receipt)],
-    ) -> Option<Result<(), Error>> {
-        if part
-            .iter()
-            .all(|(index, _)| extras.get(*index).is_none_or(|it| it.log.is_none()))
-        {
-            return Some(Ok(()));
-        }
-        let settling = Settling {
-            queue,
-            request: &SettleRequest {
-                receipts: Vec::new(),
-                lenient: false,
-            },
-            extras,
-            replay_key: None,
-            has_level_9: true,
-        };
-        Some(self.settle_part(&settling, route, part).await?.map(drop))
     }
 
     async fn sleep_at(&self, queue: &Queue, route: Route, request: SleepJobs) -> PartReply {
@@ -147,7 +108,7 @@ fn refusal(queue: &Queue, why: SleepError) -> SettleError {
     })
 }
 
-/// Receipts of one partition, with their seconds. Needs feature level 7.
+/// Receipts of one partition, with their seconds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SleepJobs {
     queue: QueueId,

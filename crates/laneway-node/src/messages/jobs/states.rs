@@ -3,7 +3,6 @@
 
 use laneway_core::ids::Slot;
 use laneway_core::internal::jobs::{JobState, JobView, PackId, StateCounts};
-use laneway_raft::FeatureLevel;
 
 use super::errors::failed;
 use super::list::{format_cursor, resume};
@@ -27,7 +26,7 @@ pub struct CountedJobs {
 }
 
 impl Messages {
-    /// One batch of counts. Needs feature level 8.
+    /// One batch of counts.
     pub fn count_job_states<'a>(
         &'a self,
         mut selection: JobSelection,
@@ -41,12 +40,9 @@ impl Messages {
             } else {
                 resume(&mut selection.filter, after(OPEN).or(cursor))?;
             }
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_8, "counting jobs")
-                .await?;
             let grant = self.reserve_scan(&selection).await?;
             let (mut counts, mut only_open) = (StateCounts::default(), after(OPEN).is_some());
-            if selection.is_whole_queues() && self.router.has_level(FeatureLevel::RELEASE_0_9).await? {
+            if selection.is_whole_queues() {
                 let (queues, next) = self.count_queues(&selection.filter, from).await?;
                 for queue in queues {
                     if selection.caller.can_access(&queue.queue_name) {

@@ -1,9 +1,8 @@
-//! Waking a job with a signal. Needs feature level 7.
+//! Waking a job with a signal.
 
 use laneway_core::internal::controls::ControlOp;
 use laneway_core::internal::jobs::{JobId, JobState, JobView};
 use laneway_core::messages::{MessageReply, Operation};
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 
 use super::errors::{failed, job_ended};
@@ -35,9 +34,6 @@ impl Messages {
                     text,
                 ));
             }
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_7, "waking a job")
-                .await?;
             let find = || self.catalog(|catalog| catalog.queue(job.record.queue).cloned());
             if find().is_none() {
                 self.router.catalog_up_to_date().await?;

@@ -1,4 +1,4 @@
-//! Telling a worker promptly that a job which it runs was cancelled. Needs feature level 9.
+//! Telling a worker promptly that a job which it runs was cancelled.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, select_all};
 use laneway_core::ids::{QueueId, Slot};
 use laneway_core::internal::jobs::JobId;
-use laneway_raft::FeatureLevel;
 use tokio::time::{sleep, timeout};
 
 use super::running::ReadRunning;
@@ -33,8 +32,6 @@ impl Messages {
         Box::pin(async move {
             validate::batch("receipts", receipts.len())?;
             validate::range("waitTime", wait_seconds, 1..=*validate::WAIT_SECONDS.end())?;
-            self.check_level_at(FeatureLevel::RELEASE_0_9, "watching deliveries")
-                .await?;
             let queue = self.resolve(queue).await?.queue_id();
             let (table, mut parts) = (self.router.slots(), BTreeMap::<_, Vec<Indexed>>::new());
             for (index, text) in receipts.iter().enumerate() {

@@ -29,7 +29,7 @@ impl Waits {
     }
 }
 
-/// Asks the catalog's leader what a redrive waits for. Needs feature level 3.
+/// Asks the catalog's leader what a redrive waits for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct WaitingFor(pub(in crate::messages) ResourceId);
 

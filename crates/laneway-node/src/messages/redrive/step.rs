@@ -12,7 +12,6 @@ use laneway_core::messages::{
     RedriveCopy, Rejection,
 };
 use laneway_core::partition::MessageTables;
-use laneway_raft::FeatureLevel;
 use laneway_replica::spans::{Span, Stage};
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +23,6 @@ use crate::messages::leader::{Apply, Leader};
 use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
 use crate::messages::placement::tenant_slot;
 use crate::messages::{Error, Messages, Queue, RedriveCounts, WallTime};
-use crate::routing::features::known_level;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, unreadable};
 
@@ -81,7 +79,7 @@ impl AtLeader<Messages> for Step {
     type Answer = Result<Stepped, Error>;
 
     async fn run(self, owner: &Messages, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        known_level(&owner.replicas)?;
+        owner.router.require_catalog().await?;
         let leader = Leader::at_version(&owner.replicas, group, self.task.version).await?;
         Ok(Box::pin(self.step(owner, &leader, None)).await)
     }
@@ -92,7 +90,7 @@ impl AtLeader<Messages> for DeadLetterStep {
     type Answer = Result<Stepped, Error>;
 
     async fn run(self, owner: &Messages, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        known_level(&owner.replicas)?;
+        owner.router.require_catalog().await?;
         let leader = Leader::at_version(&owner.replicas, group, self.step.task.version).await?;
         Ok(Box::pin(self.step.step(owner, &leader, Some(self.on_expired))).await)
     }
@@ -114,10 +112,7 @@ impl Step {
             let (redrive, through) = (self.task.id, candidates[fitting - 1]);
             let hold = match on_expired {
                 Some(_) => Operation::HoldDeadLetters { redrive, through },
-                None if owner.router.feature_level() >= FeatureLevel::RELEASE_0_3 => {
-                    Operation::HoldV2 { redrive, through }
-                }
-                None => Operation::Hold { redrive, through },
+                None => Operation::HoldV2 { redrive, through },
             };
             leader.run(self.task.queue, hold).await?;
             next = leader
@@ -226,13 +221,7 @@ impl Step {
             };
             // The destination decides what has expired and records it, so a repeated batch gets the same
             // result.
-            let import = match on_expired {
-                _ if !keys.is_empty() => {
-                    Operation::Control(ControlOp::Import(import, on_expired != OnExpired::Drop, keys))
-                }
-                OnExpired::Drop => Operation::Import(import),
-                OnExpired::Skip | OnExpired::Renew => Operation::ImportUnexpired(import),
-            };
+            let import = Operation::Control(ControlOp::Import(import, on_expired != OnExpired::Drop, keys));
             let mut apply = Apply::new(&batch.queue, None, import).with_blob(blob);
             apply.version = version;
             owner
@@ -305,7 +294,7 @@ impl HeldBatch {
         Ok(sum)
     }
 
-    /// Must give the same slot on every attempt.
+    /// Must give the same slot on every attempt, so a step first waits until this node has read the catalog.
     fn slot_of(&self, held: &Held, stored: &Stored, owner: &Messages) -> Slot {
         let (header, envelope) = (stored.header(), &stored.envelope);
         let of_tenant = |destination| {
@@ -343,15 +332,14 @@ impl HeldBatch {
             stored.envelope.retained_since = None;
             None
         } else {
-            let (age, level) = (stored.keep_times(held.age), owner.router.feature_level());
+            let mut age = stored.keep_times(held.age);
             let is_expiring = |cutoff: WallTime| age.since < cutoff.plus_seconds(RENEW_AHEAD_SECONDS);
             if on_expired == OnExpired::Renew && held.retention_cutoff.is_some_and(is_expiring) {
                 let (since, rank) = (owner.now(), held.position.offset);
                 stored.envelope.retained_since = None;
-                stored.tagged(Age { since, rank }, level)
-            } else {
-                Some(stored.tagged(age, level).unwrap_or(age))
+                age = Age { since, rank };
             }
+            Some(age.tagged(stored.id()))
         };
         RedriveCopy {
             from: held.position,

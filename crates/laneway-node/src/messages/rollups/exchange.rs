@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -47,7 +46,7 @@ struct Peer {
     is_current: bool,
 }
 
-/// The response is the receiver's [`Process`]. Needs feature level 8.
+/// The response is the receiver's [`Process`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ShareCells {
     from: Process,
@@ -58,7 +57,7 @@ pub(crate) struct ShareCells {
     is_stopping: bool,
 }
 
-/// Asks a node for the cells of these queues that have changed since a time. Needs feature level 8.
+/// Asks a node for the cells of these queues that have changed since a time.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReadCells(Vec<QueueId>, WallTime);
 
@@ -168,10 +167,6 @@ impl Peer {
 }
 
 impl Messages {
-    pub(crate) fn shares_rollups(&self) -> bool {
-        self.router.feature_level() >= FeatureLevel::RELEASE_0_8
-    }
-
     pub(crate) async fn keep_rollups(self) {
         let mut expired = Instant::now();
         loop {
@@ -188,14 +183,9 @@ impl Messages {
         Box::pin(async move {
             self.flush_counts();
             let due = self.rollups.due_peers(&self.router, self.now(), is_stopping);
-            if self.shares_rollups() {
-                let calls = Vec::from_iter(due.into_iter().map(|peer| self.share_with(peer, is_stopping)));
-                // The next round sends the rest.
-                drop(timeout(ROUND_TIMEOUT, join_all(calls)).await);
-            } else if self.router.peers.iter().any(|it| it.nodes().next().is_some()) {
-                // Until then, a peer that restarts takes its counts with it.
-                self.rollups.store.lock().coverage.since = self.now();
-            }
+            let calls = Vec::from_iter(due.into_iter().map(|peer| self.share_with(peer, is_stopping)));
+            // The next round sends the rest.
+            drop(timeout(ROUND_TIMEOUT, join_all(calls)).await);
         })
     }
 
@@ -214,22 +204,14 @@ impl Messages {
         let recently = WallTime(self.now().0.saturating_sub(CATCH_UP_SECONDS * 1_000_000));
         let is_new = recently < self.rollups.store.lock().process.started;
         let request = ReadCells(queues.to_vec(), if is_new { WallTime(0) } else { recently });
-        let (responses, missing) = self.ask_each_peer(&request).await;
+        let peers = self.router.responding_peers();
+        let responses = self.router.ask_nodes(peers, PEER_TIMEOUT, &request).await;
+        let missing = responses.missing(self.router.all_peers());
         let mut store = self.rollups.store.lock();
-        for (key, cell) in responses.into_iter().flatten() {
+        for (key, cell) in responses.received().flatten() {
             store.insert(key, cell);
         }
         missing
-    }
-
-    /// The responses, and the peers that gave none.
-    pub(crate) async fn ask_each_peer<R: AtNode>(&self, request: &R) -> (Vec<R::Answer>, Vec<u16>) {
-        let responses = self
-            .router
-            .ask_nodes(self.router.responding_peers(), PEER_TIMEOUT, request)
-            .await;
-        let missing = responses.missing(self.router.all_peers());
-        (responses.received().collect(), missing)
     }
 
     async fn share_with(&self, peer: u16, is_stopping: bool) -> Option<()> {

@@ -6,7 +6,6 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::messages::{DeliveryState, MessageReply, Operation, Position};
 use laneway_core::partition::MessageTables;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +31,6 @@ impl Messages {
     /// Returns how many messages were in backoff.
     pub async fn retry_subscription(&self, queue: &Queue, id: ResourceId) -> Result<u64, RequestError> {
         let router = &*self.router;
-        Box::pin(router.require_level(FeatureLevel::RELEASE_0_3, "retrying a subscription")).await?;
         let queue_id = queue.queue_id();
         let messages = Box::pin(in_steps(router, &move |from| EndBackoff(queue_id, from))).await?;
         let partition = self.delivering_partition(queue, id);

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -106,9 +105,6 @@ impl Messages {
                 .entry(self.delivering_partition(queue, id))
                 .or_default()
                 .push(id);
-        }
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            parts.retain(|partition, _| self.replicas.leads(*partition));
         }
         let mut calls = Vec::new();
         for (partition, ids) in parts {

@@ -1,7 +1,6 @@
 //! When a leader makes jobs dormant.
 
 use laneway_core::ids::PartitionId;
-use laneway_raft::FeatureLevel;
 use laneway_replica::memory::MemoryKind;
 use laneway_replica::options::NodeSettings;
 
@@ -9,58 +8,51 @@ use super::*;
 use crate::internal::Outgoing;
 
 #[tokio::test(start_paused = true)]
-async fn a_full_node_makes_waiting_and_dead_jobs_dormant_if_the_level_allows() {
-    for (level, expected, limit_factor) in [
-        (FeatureLevel::RELEASE_0_6, 0, 1),
-        (FeatureLevel::RELEASE_0_7, 30, 1),
-        (FeatureLevel::RELEASE_0_8, 30, 32),
-    ] {
-        let cluster = TestCluster::new(1, |options| options.partitions = 1);
-        let mut settings = NodeSettings::default();
-        settings.memory_bytes_max = 64 << 20;
-        settings.feature_level_max = level;
-        let node = cluster
-            .try_start_with(0, cluster.options(0), settings)
-            .await
-            .unwrap();
-        let fixture = Fixture::on(node, cluster.clock).await;
-        let queue = QueueRef::new("", "q");
-        let job = Outgoing {
-            keep_seconds: Some(600),
-            ..Outgoing::default()
-        };
-        fixture
-            .api()
-            .send_outgoing(&queue, vec![job; 30], None)
-            .await
-            .unwrap();
-        let leased = fixture.receive("q", 10).await;
+async fn a_full_node_makes_waiting_and_dead_jobs_dormant() {
+    let cluster = TestCluster::new(1, |options| options.partitions = 1);
+    let mut settings = NodeSettings::default();
+    settings.memory_bytes_max = 64 << 20;
+    let node = cluster
+        .try_start_with(0, cluster.options(0), settings)
+        .await
+        .unwrap();
+    let fixture = Fixture::on(node, cluster.clock).await;
+    let queue = QueueRef::new("", "q");
+    let job = Outgoing {
+        keep_seconds: Some(600),
+        ..Outgoing::default()
+    };
+    fixture
+        .api()
+        .send_outgoing(&queue, vec![job; 30], None)
+        .await
+        .unwrap();
+    let leased = fixture.receive("q", 10).await;
 
-        let memory = fixture.node.memory();
-        let _full = memory.charge(MemoryKind::Topics, memory.total_bytes());
-        let nack = SettleAction::Nack {
-            delay_seconds: None,
-            error: Some("boom".into()),
-        };
-        let request = SettleRequest {
-            receipts: leased
-                .iter()
-                .map(|it| (it.receipt.to_string(), nack.clone()))
-                .collect(),
-            lenient: false,
-        };
-        fixture.api().settle(&queue, request, None).await.unwrap();
-        fixture.await_totals([10, 20]).await;
-        let partition = fixture.node.inner.replicas.partition(PartitionId(0)).unwrap();
-        super::super::upkeep::round(fixture.api(), partition)
-            .await
-            .map(drop)
-            .unwrap();
-        let dormant = partition.look(|running| running.machine.messages().dormant_jobs());
-        assert_eq!(dormant.await, Ok(expected));
-        assert_eq!(fixture.node.dormant_jobs(), expected as u64);
-        let factor = partition.look(|running| running.machine.messages().limit_factor());
-        assert_eq!(factor.await, Ok(limit_factor));
-        fixture.node.shutdown().await;
-    }
+    let memory = fixture.node.memory();
+    let _full = memory.charge(MemoryKind::Topics, memory.total_bytes());
+    let nack = SettleAction::Nack {
+        delay_seconds: None,
+        error: Some("boom".into()),
+    };
+    let request = SettleRequest {
+        receipts: leased
+            .iter()
+            .map(|it| (it.receipt.to_string(), nack.clone()))
+            .collect(),
+        lenient: false,
+    };
+    fixture.api().settle(&queue, request, None).await.unwrap();
+    fixture.await_totals([10, 20]).await;
+    let partition = fixture.node.inner.replicas.partition(PartitionId(0)).unwrap();
+    super::super::upkeep::round(fixture.api(), partition)
+        .await
+        .map(drop)
+        .unwrap();
+    let dormant = partition.look(|running| running.machine.messages().dormant_jobs());
+    assert_eq!(dormant.await, Ok(30));
+    assert_eq!(fixture.node.dormant_jobs(), 30);
+    let factor = partition.look(|running| running.machine.messages().limit_factor());
+    assert_eq!(factor.await, Ok(32));
+    fixture.node.shutdown().await;
 }

@@ -18,7 +18,7 @@ use crate::api::RequestError;
 use crate::messages::idempotency::hash128;
 use crate::messages::jobs::errors::{done_but_unread, failed, refused, step_not_found};
 use crate::messages::jobs::records::Response;
-use crate::messages::outgoing::{JobRequest, Outgoing};
+use crate::messages::outgoing::Outgoing;
 use crate::messages::payloads::write_block;
 use crate::messages::routed::envelope;
 use crate::messages::validate::{self, BATCH_BYTES_MAX, ID_CHARS_MAX, KEEP_SECONDS};
@@ -39,7 +39,7 @@ pub struct WorkflowRequest {
     /// By default a week.
     pub timeout_seconds: Option<u32>,
     pub parks: bool,
-    /// The tenant of all its jobs. By default it is the group of those that have one. Needs feature level 8.
+    /// The tenant of all its jobs. By default it is the group of those that have one.
     pub group: Option<String>,
     pub steps: Vec<StepRequest>,
     pub sender: SenderId,
@@ -103,7 +103,6 @@ impl Messages {
         Box::pin(async move {
             new.share_tenant().map_err(failed)?;
             let mut plan = plan(project, &new).map_err(failed)?;
-            self.require_records().await?;
             let named = match (&new.key, &new.group) {
                 (Some(key), None) => Some(hash128(&("workflow", project, key))),
                 (Some(key), Some(group)) => Some(hash128(&("tenant's workflow", project, group, key))),
@@ -124,10 +123,7 @@ impl Messages {
                     plan: plan.clone(),
                     jobs,
                 });
-                match options {
-                    Some(options) => WorkflowCommand::CreateDetailed(new, options),
-                    None => WorkflowCommand::Create(new),
-                }
+                WorkflowCommand::CreateDetailed(new, options)
             };
             let duplicate = match self
                 .store_jobs(project, id.slot(), plan.stored_bytes(), &jobs, &create)
@@ -182,10 +178,7 @@ impl Messages {
             if let Some(keyless) = jobs.iter().find(|placed| placed.job.key.is_none()) {
                 return Err(keyless.naming(&Error::invalid("key is required, so that a retry adds nothing")));
             }
-            let add = |jobs, options| match options {
-                Some(options) => WorkflowCommand::AddDetailed(id, receipt, jobs, options),
-                None => WorkflowCommand::Add(id, receipt, jobs),
-            };
+            let add = |jobs, options| WorkflowCommand::AddDetailed(id, receipt, jobs, options);
             match self.store_jobs(project, id.slot(), 0, &jobs, &add).await? {
                 WorkflowReply::Added(added) => {
                     for (placed, _) in jobs.iter().zip(&added).filter(|(_, (_, duplicate))| !duplicate) {
@@ -207,16 +200,10 @@ impl Messages {
         slot: Slot,
         plan_bytes: u64,
         jobs: &[Placed<'_>],
-        command: &(dyn Fn(NewJobs, Option<Vec<JobOptions>>) -> WorkflowCommand + Sync),
+        command: &(dyn Fn(NewJobs, Vec<JobOptions>) -> WorkflowCommand + Sync),
     ) -> Result<WorkflowReply, RequestError> {
         check_size(jobs).map_err(failed)?;
         self.router.check_gateway_disk()?;
-        let asked = jobs
-            .iter()
-            .map(|placed| placed.job.outgoing.job)
-            .find(JobRequest::is_set);
-        self.require_job_fields(asked.unwrap_or_default()).await?;
-        let has_details = self.router.learn_level().await? >= FeatureLevel::RELEASE_0_5;
         for _ in 0..VALIDATIONS_MAX {
             let Some(queues) = self.queues_of(jobs).await? else {
                 continue;
@@ -228,9 +215,7 @@ impl Messages {
             let options = jobs.iter().zip(&queues).map(|(placed, queue)| {
                 Ok::<_, RequestError>(self.describe(queue, &placed.job.outgoing)?.write(&mut blob))
             });
-            let options = has_details
-                .then(|| options.collect::<Result<Vec<_>, _>>())
-                .transpose()?;
+            let options = options.collect::<Result<Vec<_>, _>>()?;
             let bytes = plan_bytes + MEMBER_RECORD_BYTES * jobs.len() as u64 + blob.len() as u64;
             let _reserved = self.quotas.admit_definition(project, bytes).await?;
             let change = ChangeWorkflow {

@@ -1,4 +1,4 @@
-//! Deleting the workflows of one record pack. Needs feature level 9.
+//! Deleting the workflows of one record pack.
 //!
 //! A workflow's entry goes last. Until then its key stays taken, and a repeated request finds its other jobs.
 

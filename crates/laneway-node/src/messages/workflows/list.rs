@@ -57,7 +57,6 @@ impl Messages {
             let before =
                 cursor.map(|text| parse_cursor(&text).ok_or_else(|| failed(Error::invalid_cursor())));
             let before = before.transpose()?;
-            self.require_records().await?;
             let grant = budget::reserve(0..=PAGE_BYTES_MAX).await?;
             let list = ListWorkflows {
                 project: project.to_owned(),

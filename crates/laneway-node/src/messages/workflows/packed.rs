@@ -1,4 +1,4 @@
-//! Writing and reading the entries of ended workflows in record packs. Needs feature level 9.
+//! Writing and reading the entries of ended workflows in record packs.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,6 @@
 //! workflow must be in its tenant's slot of every queue that takes groups.
 
 use laneway_core::ids::Slot;
-use laneway_raft::FeatureLevel;
 
 use super::create::{StepJob, WorkflowRequest};
 use crate::api::RequestError;
@@ -45,7 +44,7 @@ pub(super) fn check_slot(queue: &Queue, job: &StepJob, slot: Slot) -> Result<(),
     match &job.outgoing.message.tenant {
         Some(tenant) if queue.takes_groups() && tenant_slot(queue, tenant) != slot => {
             Err(Error::invalid(format!(
-                "the tenant's limits in {:?} would not be exact, because the workflow's queues keep their tenants apart; create each of them with fairGroups or limits.perKey at feature level 8, instead of adding the setting later",
+                "the tenant's limits in {:?} would not be exact, because the workflow's queues keep their tenants apart; create each of them anew with fairGroups or limits.perKey, instead of adding the setting later",
                 queue.name
             )))
         }
@@ -57,9 +56,6 @@ impl Messages {
     /// `None` if the workflow has no tenant.
     pub(super) async fn tenants_slot(&self, new: &WorkflowRequest) -> Result<Option<Slot>, RequestError> {
         let Some(group) = &new.group else { return Ok(None) };
-        self.router
-            .require_level(FeatureLevel::RELEASE_0_8, "a workflow's groupId")
-            .await?;
         // A retry must choose the same slot, also through a node whose catalog lags.
         self.router.catalog_up_to_date().await?;
         for job in new.steps.iter().flat_map(|step| &step.jobs) {

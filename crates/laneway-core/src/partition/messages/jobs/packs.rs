@@ -1,4 +1,4 @@
-//! The packs of feature level 5: making them, and finding and removing their jobs.
+//! The packs that 0.5 to 0.8 wrote: applying their commands, and finding and removing their jobs.
 //!
 //! **Invariant.** A pack takes the oldest records of its [`Group`], which ended before the present entry. So
 //! the packs of a group do not overlap, and a listing reads them one after another.
@@ -7,13 +7,9 @@ use super::index::Group;
 use super::tags::{free_number, tag};
 use crate::ids::{Offset, Slot};
 use crate::messages::MessageKey;
-use crate::messages::jobs::{JobId, JobKey, JobPack, NewPack, PACK_JOBS_MAX, PackPolicy, PackedJob};
+use crate::messages::jobs::{JobId, JobKey, JobPack, NewPack, PackedJob};
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
-
-/// This many records are enough for a pack once they are `PATIENCE_SECONDS` old.
-const JOBS_MIN: usize = 8;
-const PATIENCE_SECONDS: u64 = 600;
 
 /// A packed job with its pack.
 #[derive(Clone, Copy)]
@@ -30,25 +26,6 @@ impl Packed<'_> {
 }
 
 impl MessageTables {
-    /// The jobs of each pack that is worth making now.
-    pub fn packs_due(&self, now: WallTime, policy: PackPolicy) -> impl Iterator<Item = Vec<JobKey>> {
-        let groups = self.index.jobs.groups.iter();
-        groups.filter_map(move |(group, keys)| {
-            let (_, keep_seconds) = group.packing?;
-            let (oldest, _) = keys.first()?;
-            let is_patient = now < oldest.plus_seconds(PATIENCE_SECONDS);
-            let wanted = if is_patient { policy.jobs_min } else { JOBS_MIN };
-            // A round is about to remove an expired one, and the pack would then be refused.
-            if keys.len() < wanted || oldest.plus_seconds(keep_seconds.into()) <= now {
-                return None;
-            }
-            let aged = keys
-                .iter()
-                .take_while(|(ended, _)| ended.plus_seconds(policy.age_seconds) <= now);
-            Some(aged.take(PACK_JOBS_MAX).copied().collect::<Vec<_>>()).filter(|jobs| jobs.len() >= wanted)
-        })
-    }
-
     /// Whether a `Trim` would remove a pack.
     pub fn has_expired_pack(&self, now: WallTime) -> bool {
         self.expired_pack(now).is_some() || self.expired_record_pack(now).is_some()

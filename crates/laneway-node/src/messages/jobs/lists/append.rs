@@ -44,7 +44,6 @@ impl Messages {
     pub fn append<'a>(&'a self, queue: &'a QueueRef, items: &'a [NewEntries]) -> Response<'a, Results> {
         Box::pin(async move {
             validate::batch("receipts", items.len()).map_err(failed)?;
-            self.require_lists().await?;
             let appended = self.on_queue(queue, move |queue| self.append_in(queue, items));
             appended.await.map_err(failed)
         })
@@ -238,7 +237,7 @@ impl AppendEntries {
             Vec::from_iter(receipts.into_iter().map(|receipt| {
                 tables.check_receipt(queue, receipt, now.lease).ok()?;
                 let job = tables.stored_job(tables.job_id_at(queue, receipt.position)?)?;
-                // A job from before feature level 5 has no timeline.
+                // A job that 0.4 stored has no timeline.
                 let message = tables.message_at(queue, receipt.position)?;
                 let last = job.details.as_ref().and_then(|it| it.attempts.last());
                 let counted = Run {

@@ -69,7 +69,6 @@ impl Messages {
     /// Follows a job that the caller has just read. `None` if `after` is its end.
     pub fn follow(&self, status: JobStatus, after: EventId) -> Response<'_, Option<Follower<'_>>> {
         Box::pin(async move {
-            self.require_lists().await?;
             let job = job_hash(&status);
             if after.job.is_some_and(|other| other != job) {
                 return Err(failed(Error::invalid("the event id belongs to another job")));

@@ -53,7 +53,6 @@ impl Messages {
     /// Fails unless the job has ended.
     pub fn forget_memos<'a>(&'a self, job: &'a JobView) -> Response<'a, ()> {
         Box::pin(async move {
-            self.require_lists().await?;
             self.router.catalog_up_to_date().await?;
             let Some(queue) = self.catalog(|catalog| catalog.queue(job.record.queue).cloned()) else {
                 let text = "the job's queue was deleted, so no run can use its memos";
@@ -73,7 +72,6 @@ impl Messages {
     /// Comes before their replay. A job that was replayed since the listing keeps its memos.
     pub fn forget_memos_of<'a>(&'a self, jobs: &'a MatchedJobs) -> Response<'a, ()> {
         Box::pin(async move {
-            self.require_lists().await?;
             for targets in jobs.targets.chunks(CONCURRENT_COMMANDS_MAX) {
                 let mut calls = Vec::new();
                 for target in targets {
@@ -90,7 +88,6 @@ impl Messages {
     async fn read_memos(&self, whose: Whose, cursor: Option<&str>) -> Result<Page<Memo>, RequestError> {
         let from = cursor.map_or(Ok(0), str::parse);
         let from: u32 = from.map_err(|_| failed(Error::invalid_cursor()))?;
-        self.require_lists().await?;
         let page = self.read_list(ReadList {
             whose,
             kind: ListKind::Memos,

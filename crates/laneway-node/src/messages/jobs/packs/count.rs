@@ -1,5 +1,5 @@
 //! Counting a partition's jobs by queue and state. Those in memory have counters. A record pack is read once,
-//! and its counts are cached. Needs feature level 9.
+//! and its counts are cached.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

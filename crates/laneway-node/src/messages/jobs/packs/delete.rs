@@ -1,4 +1,4 @@
-//! Deleting the jobs in record packs. Needs feature level 9.
+//! Deleting the jobs in record packs.
 //!
 //! A deletion by filter visits the packs in the order of their slots and frames, and so reads each once. A
 //! merge moves jobs only to a later frame of their slot, so it hides none.

@@ -1,4 +1,4 @@
-//! Writing record packs. The body of a job's entry is its encoded [`FullJob`]. Needs feature level 9.
+//! Writing record packs. The body of a job's entry is its encoded [`FullJob`].
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ const COMMAND_BYTES_MAX: u64 = 512 << 10;
 #[derive(Default)]
 struct Sources {
     records: Vec<JobView>,
-    /// The live jobs of the packs of level 5, with their frames.
+    /// The live jobs of the packs that 0.5 to 0.8 wrote, with their frames.
     packed: Vec<(JobId, Offset)>,
     packs: Vec<PackView>,
     workflows: Vec<PartRecords>,

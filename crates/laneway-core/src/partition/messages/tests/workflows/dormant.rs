@@ -354,11 +354,7 @@ fn finishing_dormant_jobs_frees_memory_even_with_single_receives() {
             let leased = driver.receive(SOURCE, 1);
             driver.settle(&leased, SettleAction::Ack).unwrap();
         }
-        let due = driver
-            .tables()
-            .packs_due(driver.wall(), PackPolicy::SMALLEST)
-            .next();
-        driver.pack(due.unwrap());
+        driver.pack(driver.next_pack().unwrap());
         let after = driver.machine.measure_memory();
         assert!(after <= before, "{before} bytes became {after}");
     }
