@@ -4,6 +4,10 @@
 #[cfg(target_os = "linux")]
 mod fixture;
 #[cfg(target_os = "linux")]
+mod level_2;
+#[cfg(target_os = "linux")]
+mod level_8;
+#[cfg(target_os = "linux")]
 mod v0_2;
 #[cfg(target_os = "linux")]
 mod v0_3;
@@ -25,13 +29,31 @@ use std::path::Path;
 use std::process::Command;
 
 use laneway_client::wire::{AckStatus, PopResponse, PushStatus};
-use laneway_client::{Ack, Client, DeadLetterQuery, Pop, Push, download};
+use laneway_client::{Ack, Client, DeadLetterQuery, DeadLetterScope, Pop, Push, download};
+use laneway_node::FeatureLevel;
+use laneway_rig::Process;
 use tempfile::TempDir;
 
-use crate::broker::{Broker, WAIT_MAX, temp_dir};
+use crate::broker::{Broker, WAIT_MAX, laneway, temp_dir};
+use crate::http::Http;
 
 /// The fixture has each queue twice: in a checkpoint, and in the unreplayed WAL alone.
 const PREFIXES: [&str; 2] = ["checkpoint", "wal"];
+
+/// The failpoints of replacing the identity or the level file, up to the one that makes the new file visible.
+const FILE_STEPS: [&str; 3] = ["identity-written", "identity-synced", "identity-renamed"];
+
+/// Runs `command` until it aborts at each step in turn. Only a build with failpoints can do that.
+fn kill_at(steps: &[&str], command: impl Fn() -> Command) {
+    for step in steps.iter().filter(|_| cfg!(feature = "failpoints")) {
+        let logs = temp_dir();
+        let mut command = command();
+        command.env("LANEWAY_FAILPOINT", format!("{step}:1"));
+        let mut process = Process::spawn(&mut command, &logs.path().join("log")).unwrap();
+        let status = process.wait_for_exit(WAIT_MAX).unwrap().expect(step);
+        assert_eq!(status.code(), None, "{step}: {status}");
+    }
+}
 
 fn unpack(release: &str) -> TempDir {
     let dir = temp_dir();
@@ -92,7 +114,11 @@ async fn check_dead_letter(client: &Client, queue: &str, dead: &str, pending: &s
         queue: Some(queue.to_owned()),
         ..DeadLetterQuery::default()
     };
-    let letters = client.dead_letters(&query).await.unwrap().messages;
+    let letters = client
+        .dead_letters_in(&query, &DeadLetterScope::default())
+        .await
+        .unwrap()
+        .messages;
     assert_eq!(letters.len(), 1, "{queue}");
     assert_eq!(letters[0].data.get(), format!("{dead:?}"));
     assert_eq!(&*letters[0].error_message, "boom");
@@ -151,12 +177,52 @@ async fn check_all(broker: &Broker, dir: &Path) {
 #[tokio::test]
 async fn released_data_opens_whole() {
     let dir = unpack("v0.1");
-    check_all(&start(dir.path()), dir.path()).await;
+    let broker = start(dir.path());
+    check_all(&broker, dir.path()).await;
+    assert_eq!(level_of(&broker.url).await, FeatureLevel::FLOOR.0);
+    broker.wait_for_log("data of an older release was migrated");
+    broker.wait_for_log(
+        "all nodes are upgraded, but new features stay off until you run laneway ctl cluster finalize, which ends rollback",
+    );
+}
+
+async fn level_of(url: &str) -> serde_json::Value {
+    Http::new(url, "")
+        .expect(200, "GET /api/v1/cluster/features")
+        .await["level"]
+        .take()
+}
+
+/// `laneway dev` on the fixture.
+fn dev(dir: &Path) -> Command {
+    let mut command = laneway();
+    command.args(["dev", "--log-format", "json", "--listen", "127.0.0.1:0", "--data"]);
+    command.arg(dir.join("data"));
+    command
 }
 
 #[tokio::test]
-async fn released_data_survives_a_kill_after_the_upgrade() {
+async fn dev_finalizes_old_data_before_it_serves() {
     let dir = unpack("v0.1");
+    let mut process = Process::spawn(&mut dev(dir.path()), &dir.path().join("log")).unwrap();
+    assert_eq!(
+        level_of(&process.wait_for_url().unwrap()).await,
+        FeatureLevel::LATEST.0
+    );
+}
+
+#[tokio::test]
+async fn released_data_survives_a_kill_at_each_step_of_the_upgrade() {
+    let dir = unpack("v0.1");
+    std::fs::write(dir.path().join("data/voters"), "1\n").unwrap();
+    // First the identity is replaced, and then the level file is written.
+    let steps = [
+        &["fence-renamed", "fence-synced"][..],
+        &FILE_STEPS,
+        &FILE_STEPS,
+        &["migrate-committed"],
+    ];
+    kill_at(&steps.concat(), || dev(dir.path()));
     let broker = start(dir.path());
     Client::new(&broker.url).unwrap().queues().await.unwrap();
     broker.kill();

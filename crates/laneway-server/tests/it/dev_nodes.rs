@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+use laneway_node::FeatureLevel;
 use laneway_rig::{DevCluster, Signal, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -11,6 +13,7 @@ use tempfile::TempDir;
 use crate::broker::{
     Broker, WAIT_MAX, assert_no_internal_error, eventually, laneway, ok_or_retry, output, temp_dir,
 };
+use crate::http::Http;
 
 /// A running parent; its nodes end with it.
 pub(crate) struct Parent {
@@ -177,6 +180,34 @@ fn killed_node_is_started_again_and_all_stop_on_a_signal() {
     parent.signal(Signal::INT);
     parent.said("SIGINT: stopping all nodes");
     parent.said("stopped");
+}
+
+#[tokio::test]
+async fn nodes_finalize_the_data_of_the_previous_release() {
+    let dir = temp_dir();
+    let data = dir.path().join("data");
+    // The parent passes no setting to its nodes, so they first run without it, on its files.
+    Parent::start(&data, 2).stop();
+    let floor = FeatureLevel::FLOOR.to_string();
+    let folders = [1, 2].map(|node| data.join(format!("node-{node}")));
+    for folder in &folders {
+        fs::remove_dir_all(folder).unwrap();
+    }
+    let capped = [("LANEWAY_FEATURE_LEVEL_MAX", floor.as_str())];
+    let nodes = folders.map(|folder| Broker::serve(&folder.with_extension("toml"), &folder, &capped));
+    let http = Http::ready(&nodes[0].url, "").await;
+    http.until(200, "", "POST /admin/v1/cluster/finalize").await;
+    drop(nodes);
+
+    let parent = Parent::start(&data, 2);
+    // A node reports its highest level until it knows one, but leaves out the metric.
+    let http = Http::ready(&parent.urls[&1], "").await;
+    let latest = Some(FeatureLevel::LATEST.0.into());
+    let deadline = Instant::now() + WAIT_MAX;
+    while http.metric("prometheus", "laneway_feature_level ").await != latest {
+        assert!(Instant::now() < deadline, "the nodes did not finalize");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 #[test]

@@ -2,13 +2,13 @@
 
 use laneway_node::FeatureLevel;
 
-use crate::broker::{eventually, ok_or_retry, output, retry_write};
-use crate::deployed::{Deployed, block_on};
+use crate::broker::{eventually, ok_or_retry, output};
+use crate::deployed::Deployed;
 
-const OLD: &str = "feature_level_max = 1";
+const OLD: &str = "feature_level_max = 9";
 const NEW: &str = "";
+const FLOOR: u16 = FeatureLevel::FLOOR.0;
 const LATEST: u16 = FeatureLevel::LATEST.0;
-const GROW: &str = "cluster grow --partitions 2 --no-wait";
 
 /// Retries after a 503, because a stall can make a member miss the request. Only a read is also repeated
 /// after other output.
@@ -42,22 +42,29 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
     wait_for_output(
         &cluster,
         "cluster finalize",
-        Err("node 2 supports feature levels only up to 1"),
+        Err(&format!("node 2 supports feature levels only up to {FLOOR}")),
     );
     roll(&mut cluster, &[1], OLD);
-    wait_for_output(&cluster, "cluster finalize", Ok("feature level 1"));
+    wait_for_output(
+        &cluster,
+        "cluster finalize",
+        Ok(&format!("feature level {FLOOR}")),
+    );
 
     roll(&mut cluster, &[1, 2, 3], NEW);
     wait_for_output(
         &cluster,
         "cluster features",
-        Ok("level 1: all nodes are upgraded"),
+        Ok(&format!("level {FLOOR}: all nodes are upgraded")),
     );
-    wait_for_output(&cluster, GROW, Err("needs feature level 2"));
     cluster.nodes.remove(&3);
     wait_for_output(&cluster, "cluster finalize", Err("node 3 did not confirm"));
     roll(&mut cluster, &[3, 2, 1], OLD);
-    wait_for_output(&cluster, "cluster features", Ok("level 1: finalized"));
+    wait_for_output(
+        &cluster,
+        "cluster features",
+        Ok(&format!("level {FLOOR}: finalized")),
+    );
 
     roll(&mut cluster, &[1, 2, 3], NEW);
     wait_for_output(
@@ -79,7 +86,7 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
     cluster.wait_for_reason(
         3,
         "cannot connect to peer",
-        &format!("feature levels 1 to 1, this node {LATEST} to {LATEST}"),
+        &format!("feature levels {FLOOR} to {FLOOR}, this node {LATEST} to {LATEST}"),
     );
     cluster.nodes.remove(&3);
     std::fs::remove_dir_all(cluster.path("node-3/data")).unwrap();
@@ -87,11 +94,6 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
 
     roll(&mut cluster, &[3], NEW);
     eventually(|| (cluster.metric(3, "laneway_feature_level") == u64::from(LATEST)).then_some(()));
-    retry_write(&[], || cluster.ctl(1, GROW));
-    eventually(|| {
-        let groups = block_on(cluster.client("https", 3).cluster()).ok()?.groups;
-        groups.into_iter().find(|group| group.partition == "1")?.leader
-    });
     load.advance();
     load.verify(|| cluster.client("https", 3));
 }

@@ -88,6 +88,7 @@ fn bad_settings_and_arguments_are_explained_and_write_nothing() {
     cluster.run("cert . --node 4 --host d.example").unwrap();
     for (top, tls, expected) in [
         ("feature_level_max = 99", "", "feature_level_max"),
+        ("feature_level_max = 8", "", "feature_level_max"),
         ("", "http = 'dial'", "one of off, accept, require"),
         ("", "peer_name = 'same.example'", "{node} or {ordinal}"),
         ("", "peer_cert_file = 'tls.crt'", "tls.peer_key_file"),

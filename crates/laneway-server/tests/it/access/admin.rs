@@ -135,22 +135,16 @@ async fn admin_of_the_default_project_works_in_every_project() {
 
 #[tokio::test]
 async fn restore_drops_authentication_only_when_told_to() {
-    // Below level 3 the backup is like one of release 0.2, and only its keys tell.
-    for (node_lines, has_key) in [("", false), ("feature_level_max = 2", true)] {
-        let cluster = Cluster::start_with(1, "", node_lines).await;
-        if has_key {
-            cluster.key("consumer", json!({})).await;
-        }
-        let file = cluster.dir().join("backup");
-        retry_write(&[], || {
-            ctl(&cluster.admin, &format!("backup create {}", file.display()))
-        });
-        let restore = |flags: &str| {
-            let line = format!("restore backup --partitions 2 --data-dir {flags}");
-            run(laneway().current_dir(cluster.dir()).args(line.split(' ')))
-        };
-        assert_fails(restore("open"), "--without-authentication");
-        restore("open --without-authentication").unwrap();
-        restore("keys --http-api-keys --master-key-file master.key").unwrap();
-    }
+    let cluster = Cluster::start_with(1, "", "").await;
+    let file = cluster.dir().join("backup");
+    retry_write(&[], || {
+        ctl(&cluster.admin, &format!("backup create {}", file.display()))
+    });
+    let restore = |flags: &str| {
+        let line = format!("restore backup --partitions 2 --data-dir {flags}");
+        run(laneway().current_dir(cluster.dir()).args(line.split(' ')))
+    };
+    assert_fails(restore("open"), "--without-authentication");
+    restore("open --without-authentication").unwrap();
+    restore("keys --http-api-keys --master-key-file master.key").unwrap();
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
-use super::unpack;
+use super::{FILE_STEPS, kill_at, unpack};
 use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
 use crate::deployed::run;
 use crate::http::{Http, ctl, items};
@@ -30,7 +30,7 @@ pub(super) struct Fixture<'a> {
 }
 
 /// Runs `check` on the data of release 0.`minor` before and after finalizing, and on its restored backup and
-/// archive.
+/// archive. With failpoints, each migration is first killed at every step.
 pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
     let (release, host) = (format!("v0.{minor}"), format!("127.0.2.{minor}"));
     let receiver = claim(&host);
@@ -40,8 +40,9 @@ pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixtu
     let skipped = laneway_rig::cases(usize::from(minor + 1 < FeatureLevel::LATEST.0), 0);
     for is_finalized in [false, true].into_iter().skip(skipped) {
         let dir = unpack(&release);
+        interrupt_migration(dir.path(), &host, minor);
         let mut fixture = Fixture::start(dir.path(), &host, &receiver).await;
-        fixture.await_level_of(minor).await;
+        fixture.await_floor().await;
         if is_finalized {
             fixture.finalize().await;
             drop(fixture);
@@ -72,34 +73,62 @@ pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixtu
         let mut restore = command(&host);
         restore.current_dir(&dir).envs(archive_settings(dir.path()));
         run(restore.args(["restore", source, "--config", "node.toml"])).unwrap();
-        check(&Fixture::start(dir.path(), &host, &receiver).await).await;
+        interrupt_migration(dir.path(), &host, minor);
+        let fixture = Fixture::start(dir.path(), &host, &receiver).await;
+        fixture.await_floor().await;
+        check(&fixture).await;
     }
 }
 
-/// Runs `check` on the data of a node that a release filled, once it is finalized.
-pub(super) async fn check_full_node(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
-    let dir = unpack(&format!("v0.{minor}-full"));
-    let host = format!("127.0.2.{}", 200 + minor);
+/// A release's feature level is its minor version.
+fn interrupt_migration(dir: &Path, host: &str, minor: u16) {
+    if minor >= FeatureLevel::FLOOR.0 {
+        return;
+    }
+    let mut steps = FILE_STEPS.to_vec();
+    steps.extend((minor == 2).then_some("migrate-inherited"));
+    steps.push("migrate-committed");
+    kill_at(&steps, || {
+        let mut serve = command(host);
+        serve.arg("serve").arg("--config").arg(dir.join("node.toml"));
+        serve
+    });
+}
+
+/// Runs `check` on the fixture `name`, once it is finalized. `host` ends its address, which no other test may
+/// use.
+pub(super) async fn check_finalized(name: &str, host: u8, check: impl AsyncFn(&Fixture<'_>)) {
+    let dir = unpack(name);
+    let host = format!("127.0.2.{host}");
     let receiver = claim(&host);
     let fixture = Fixture::start(dir.path(), &host, &receiver).await;
     fixture.finalize().await;
     check(&fixture).await;
 }
 
-/// Runs `check` on nodes 1 and 2 of a cluster whose node 3 died under release 0.`minor`. Finalizing needs
-/// every member, so the second run removes that node first.
-pub(super) async fn check_survivors(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
-    let host = format!("127.0.2.{}", 150 + minor);
+/// Runs `check` on nodes 1 and 2 of the fixture `name`, whose node 3 died at feature `level`. Finalizing needs
+/// every member, so the second run first starts that node, or removes it if its data is lost.
+pub(super) async fn check_survivors(name: &str, level: u16, check: impl AsyncFn(&Fixture<'_>)) {
+    let host = format!("127.0.2.{}", 150 + level);
     let receiver = claim(&host);
     receiver.set_nonblocking(true).unwrap();
     for is_finalized in [false, true] {
-        let dir = unpack(&format!("v0.{minor}-survivors"));
+        let dir = unpack(name);
         let mut fixture = Fixture::start_survivors(dir.path(), &host, &receiver).await;
-        fixture.await_level_of(minor).await;
+        fixture.await_floor().await;
+        // The level is reported before it is stored.
+        if level < FeatureLevel::FLOOR.0 {
+            let migrated = |broker: &Broker| broker.logged("data of an older release was migrated").pop();
+            eventually(|| fixture.brokers.iter().find_map(migrated));
+        }
         if is_finalized {
             let finalize = "POST /admin/v1/cluster/finalize";
             fixture.admin.until(503, "node 3 did not confirm", finalize).await;
-            ctl(&fixture.admin, "cluster remove-node 3 --yes", 0, "");
+            if dir.path().join("data/3").exists() {
+                fixture.brokers.push(start_member(dir.path(), &host, 3));
+            } else {
+                ctl(&fixture.admin, "cluster remove-node 3 --yes", 0, "");
+            }
             fixture.finalize().await;
             drop(fixture);
             fixture = Fixture::start_survivors(dir.path(), &host, &receiver).await;
@@ -190,28 +219,30 @@ fn command(host: &str) -> Command {
     command
 }
 
+/// All members ignore the downtime, so none confirms today's date to another.
+fn start_member(dir: &Path, host: &str, node: u16) -> Broker {
+    let peers = [1, 2, 3].map(|node| format!("{node}={host}:{}", PEER_PORT + node - 1));
+    let data = dir.join(format!("data/{node}"));
+    let mut command = command(host);
+    command
+        .env("LANEWAY_NODES", peers.join(","))
+        .env("LANEWAY_NODE", node.to_string())
+        .env("LANEWAY_DATA_DIR", &data);
+    if node != 1 {
+        command.env("LANEWAY_TYO_LISTEN", "127.0.0.1:0");
+    }
+    Broker::serve_as(command, &dir.join("node.toml"), &data, &[])
+}
+
 impl<'a> Fixture<'a> {
     async fn start(dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
         let broker = Broker::serve_as(command(host), &dir.join("node.toml"), &dir.join("data"), &[]);
         Self::connect(vec![broker], dir, host, receiver).await
     }
 
-    /// Both nodes ignore the downtime, so neither confirms today's date to the other.
     async fn start_survivors(dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
-        let peers = [1, 2, 3].map(|node| format!("{node}={host}:{}", PEER_PORT + node - 1));
-        let start = |node: u16| {
-            let data = dir.join(format!("data/{node}"));
-            let mut command = command(host);
-            command
-                .env("LANEWAY_NODES", peers.join(","))
-                .env("LANEWAY_NODE", node.to_string())
-                .env("LANEWAY_DATA_DIR", &data);
-            if node != 1 {
-                command.env("LANEWAY_TYO_LISTEN", "127.0.0.1:0");
-            }
-            Broker::serve_as(command, &dir.join("node.toml"), &data, &[])
-        };
-        Self::connect(vec![start(1), start(2)], dir, host, receiver).await
+        let brokers = [1, 2].map(|node| start_member(dir, host, node));
+        Self::connect(brokers.into(), dir, host, receiver).await
     }
 
     async fn connect(brokers: Vec<Broker>, dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
@@ -224,9 +255,8 @@ impl<'a> Fixture<'a> {
         }
     }
 
-    /// A release's feature level is its minor version.
-    async fn await_level_of(&self, minor: u16) {
-        let has_level = |features: &Value| features["level"] == minor;
+    async fn await_floor(&self) {
+        let has_level = |features: &Value| features["level"] == FeatureLevel::FLOOR.0;
         self.admin.get_until("/api/v1/cluster/features", has_level).await;
     }
 

@@ -3,8 +3,10 @@
 use ring::hmac;
 use serde_json::{Value, json};
 
-use super::PREFIXES;
-use super::fixture::{Fixture, TYO_PORT, check_data_and_backup, column};
+use super::fixture::{Fixture, TYO_PORT, check_data_and_backup, check_survivors, column};
+use super::{PREFIXES, unpack};
+use crate::broker::laneway;
+use crate::deployed::{assert_fails, run};
 
 impl Fixture<'_> {
     async fn check_lanes(&self, prefix: &str) {
@@ -68,7 +70,6 @@ impl Fixture<'_> {
             letters["messages"][0]["attributes"]["laneway.deadLetterReason"],
             "boom"
         );
-        // The default, which keeps expired messages, needs feature level 3.
         let redrive = json!({"onExpired": "drop"});
         self.post(201, "/v1/queues/checkpoint-dead/redrives", redrive)
             .await;
@@ -190,4 +191,25 @@ async fn check_realm(host: &str, realm: &str) {
 #[tokio::test]
 async fn data_and_backup_open_whole() {
     check_data_and_backup(2, async |fixture| fixture.check_0_2().await).await;
+}
+
+/// Version 0.9 wrote this data at the level of 0.2.
+#[tokio::test]
+async fn two_survivors_of_three_nodes_open_whole() {
+    check_survivors("v0.9-level-2-survivors", 2, async |fixture| {
+        fixture.check_0_2().await
+    })
+    .await;
+}
+
+/// The header of such a backup does not say that the cluster needed credentials. Only its keys do.
+#[test]
+fn restore_drops_authentication_only_when_told_to() {
+    let dir = unpack("v0.2");
+    let restore = |flags: &str| {
+        let line = format!("restore saved/backup --partitions 2 --data-dir {flags}");
+        run(laneway().current_dir(&dir).args(line.split(' ')))
+    };
+    assert_fails(restore("open"), "--without-authentication");
+    restore("open --without-authentication").unwrap();
 }

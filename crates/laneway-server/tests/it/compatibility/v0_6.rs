@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::PREFIXES;
 use super::fixture::{
-    Fixture, assert_kept, check_archive_continues, check_data_and_backup, check_full_node, column,
+    Fixture, assert_kept, check_archive_continues, check_data_and_backup, check_finalized, column,
 };
 use crate::broker::until;
 use crate::http::ctl;
@@ -89,7 +89,7 @@ async fn upgraded_cluster_continues_its_archive() {
 
 #[tokio::test]
 async fn queue_that_filled_its_node_delivers_every_job() {
-    check_full_node(6, async |fixture| {
+    check_finalized("v0.6-full", 206, async |fixture| {
         let count: usize = fixture.saved("count").parse().unwrap();
         let bodies = fixture.drain_bodies("backlog", count).await;
         let mut numbers: Vec<usize> = bodies.iter().map(|body| body.parse().unwrap()).collect();

@@ -13,13 +13,10 @@ impl Fixture<'_> {
         self.admin.expect(200, &format!("GET /v1/jobs/{id}")).await
     }
 
-    /// From level 9, the finished jobs of the old release move to record packs. No route shows one, but its
+    /// The finished jobs of the old release move to record packs. No route shows one, but its
     /// frame starts with a mark.
-    async fn await_record_packs(&self) {
-        let features = self.admin.expect(200, "GET /api/v1/cluster/features").await;
-        if features["level"] != 8 {
-            eventually(|| (occurrences(&self.dir.join("data/wal"), "recs\0") > 0).then_some(()));
-        }
+    fn await_record_packs(&self) {
+        eventually(|| (occurrences(&self.dir.join("data/wal"), "recs\0") > 0).then_some(()));
     }
 
     /// A delivery's log replaces what the same delivery sent to the old release.
@@ -69,7 +66,7 @@ impl Fixture<'_> {
 #[tokio::test]
 async fn data_backup_and_archive_open_whole() {
     check_data_and_backup(8, async |fixture| {
-        fixture.await_record_packs().await;
+        fixture.await_record_packs();
         fixture.check_responses().await;
         for prefix in PREFIXES {
             fixture.check_running_log(prefix).await;

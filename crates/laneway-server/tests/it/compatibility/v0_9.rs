@@ -143,7 +143,7 @@ async fn data_backup_and_archive_open_whole() {
 
 #[tokio::test]
 async fn two_survivors_of_three_nodes_open_whole() {
-    check_survivors(9, async |fixture| fixture.check_0_9().await).await;
+    check_survivors("v0.9-survivors", 9, async |fixture| fixture.check_0_9().await).await;
 }
 
 #[tokio::test]
