@@ -83,7 +83,6 @@ impl Archiver {
 }
 
 async fn run(context: Arc<Context>) {
-    context.wait_for_feature_level().await;
     let archive = context.node.archive();
     let lead_or_copy = async {
         loop {
@@ -99,21 +98,6 @@ async fn run(context: Arc<Context>) {
 }
 
 impl Context {
-    /// Holds no log meanwhile, because an upgrade may stay unfinalized for days.
-    async fn wait_for_feature_level(&self) {
-        let archive = self.node.archive();
-        if archive.has_feature_level() {
-            return;
-        }
-        let level = "feature level 4: upgrade every node, then run laneway ctl cluster finalize";
-        archive
-            .update(|report| (report.waiting_for, report.shipped) = (Some(level.to_owned()), Shipped::Never));
-        while !archive.has_feature_level() {
-            sleep(COPY_INTERVAL).await;
-        }
-        archive.update(|report| (report.waiting_for, report.shipped) = (None, Shipped::Unknown));
-    }
-
     async fn check_for_promotion(&self) -> Result<(), Error> {
         let archive = self.node.archive();
         if archive.cluster_id() == 0 || archive.fence() == Some(Fence::Superseded) {

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use futures_util::future::{OptionFuture, join_all};
 use laneway_core::command::AckStatus;
 use laneway_core::internal::history::{self, Cause};
-use laneway_node::internal::jobs::Extras;
+use laneway_node::AckItem;
 use laneway_node::internal::{DescribeFailure, FailedDelivery, FailureSubject, failure_details};
-use laneway_node::messages::QueueRef;
-use laneway_node::{AckItem, FeatureLevel};
 use laneway_wire::failures::{AckBatchDetails, ErrorDetails, Failure};
 
 use crate::error::ApiError;
@@ -52,35 +50,6 @@ fn shown(failure: history::Failure) -> Failure {
         }
     }
     shown
-}
-
-/// Below feature level 9, takes the class and stack trace of each receipt's failure, and stores them ahead of
-/// its nack. That nack reports a bad queue or receipt.
-pub(crate) async fn describe_nacks(
-    gateway: &Gateway,
-    queue: &QueueRef,
-    receipts: Vec<&str>,
-    extras: &mut [Extras],
-) -> Result<(), ApiError> {
-    if extras.iter().all(|it| it.details.is_none())
-        || gateway.node.has_level(FeatureLevel::RELEASE_0_9).await?
-    {
-        return Ok(());
-    }
-    let Ok(queue) = Box::pin(gateway.node.message_queues().resolve(queue)).await else {
-        return Ok(());
-    };
-    let failures = receipts.into_iter().zip(extras).filter_map(|(receipt, extras)| {
-        let delivery = FailedDelivery::Message(queue.queue_id(), receipt.parse().ok()?);
-        Some(DescribeFailure::new(delivery, *extras.details.take()?))
-    });
-    let failures = failures.collect();
-    gateway
-        .node
-        .dead_letter_service()
-        .describe_failures(failures)
-        .await;
-    Ok(())
 }
 
 /// Stores the details of the failures in the body of a Queen ack, which has been parsed as `items`.

@@ -79,9 +79,9 @@ fn load(depth: Depth) -> wire::Load {
     }
 }
 
-fn unsettled(figures: Option<Unsettled>) -> wire::Unsettled {
+fn unsettled(figures: Unsettled) -> wire::Unsettled {
     let mut body = wire::Unsettled::default();
-    body.oldest_unsettled_age_ms = figures.map(|figures| figures.oldest_age_ms);
-    body.stuck_lanes = figures.map(|figures| figures.stuck_lanes);
+    body.oldest_unsettled_age_ms = Some(figures.oldest_age_ms);
+    body.stuck_lanes = Some(figures.stuck_lanes);
     body
 }

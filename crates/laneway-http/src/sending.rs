@@ -98,8 +98,7 @@ pub(crate) async fn check_chosen_ids(
         checks.push(async move {
             match job.await {
                 Ok(status) => Ok(caller.check_queue(&status.job.record.queue_name)?),
-                // Below feature level 4 there are no jobs.
-                Err(error) if matches!(error.class, ErrorClass::NotFound | ErrorClass::Conflict) => Ok(()),
+                Err(error) if error.class == ErrorClass::NotFound => Ok(()),
                 Err(error) => Err(ApiError::from(error)),
             }
         });

@@ -12,6 +12,7 @@ pub use crate::dead_letters::task::{NewTask, Task, TaskStatus};
 use crate::dead_letters::task::{Source, TaskOptions};
 use crate::dead_letters::{DeadLetters, Kind};
 pub use crate::lanes::controls::*;
+use crate::lanes::dead_letters::Audience;
 use crate::messages::DEFAULT_PROJECT;
 
 type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
@@ -27,12 +28,11 @@ impl LaneControls {
                 id: self.resolve(queue).await?,
                 origin: None,
             };
-            let service = self.dead_letters();
             let mut options = TaskOptions::default();
             if new.action == Action::Replay {
-                options.audience = service.default_audience(Kind::Lane).await?;
+                options.audience = Audience::FailedGroup;
             }
-            service.start_task(source, new, options).await
+            self.dead_letters().start_task(source, new, options).await
         })
     }
 

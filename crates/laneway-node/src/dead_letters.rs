@@ -21,7 +21,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, PartitionId, QueueId};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::partition::PartitionHandle;
 use serde::{Deserialize, Serialize};
 
@@ -142,10 +141,6 @@ impl DeadLetters {
         id: LetterId,
         payload: Option<Bytes>,
     ) -> Result<bool, RequestError> {
-        self.lanes
-            .router
-            .require_level(FeatureLevel::RELEASE_0_3, "this route")
-            .await?;
         self.at_lane(id, messages::ReplayLetter((source.kind, source.id), id, payload))
             .await
     }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use laneway_core::ids::{PartitionId, SLOTS};
 use laneway_core::slots::{self, SlotTable};
-use laneway_raft::FeatureLevel;
 use laneway_replica::catalog::GROWTH_TABLE;
 use laneway_storage::{codec, failpoint};
 use tokio::sync::watch;
@@ -98,9 +97,6 @@ impl Growth {
                 message,
             ));
         }
-        self.router
-            .require_level(FeatureLevel::SCALE_OUT, "splitting a partition")
-            .await?;
         loop {
             self.registry.sync(GROWTH_TABLE).await?;
             let (revision, now) = self.read();

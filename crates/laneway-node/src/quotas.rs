@@ -14,16 +14,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use laneway_core::registry::{Table, Write, WriteError, tables};
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::migrate::inherited::has_default_quotas;
 use crate::registry::Registry;
 use crate::routing::Router;
-use crate::routing::features::inherited::has_default_quotas;
 use ledger::Ledger;
 pub(crate) use ledger::Reservation;
 
@@ -157,9 +156,6 @@ impl Quotas {
 
     /// Waits until this node knows every committed quota and queue.
     pub(crate) async fn sync(&self) -> Result<(), RequestError> {
-        self.router
-            .require_level(FeatureLevel::RELEASE_0_3, "using quotas")
-            .await?;
         self.registry().sync(TABLE).await?;
         self.registry().sync(schedule_runs::TABLE).await?;
         self.router.catalog_up_to_date().await

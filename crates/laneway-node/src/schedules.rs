@@ -24,7 +24,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use laneway_core::registry::{Entry, Write, WriteError, tables::SCHEDULES};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use parking_lot::Mutex;
 
@@ -145,10 +144,6 @@ impl Schedules {
         check_name(name)?;
         Timing::new(&definition, 0)?.check()?;
         let router = &self.lanes.router;
-        Box::pin(router.require_level(FeatureLevel::RELEASE_0_3, "a schedule")).await?;
-        if definition.job.is_some() {
-            Box::pin(router.require_level(FeatureLevel::RELEASE_0_5, "keep in a schedule")).await?;
-        }
         Box::pin(router.catalog_up_to_date()).await?;
         let (key, now) = (key_of(project, name), self.now());
         let mut new = Stored {

@@ -18,7 +18,6 @@ use laneway_core::internal::state::{Action, CursorMove, Key, Kind, Operation, Ti
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 use tokio::time::Instant;
@@ -76,29 +75,12 @@ impl State {
 pub struct StateStore<'a>(pub(crate) &'a State);
 
 impl<'a> StateStore<'a> {
-    /// Fails until the cluster has the feature level that `action` needs.
-    pub fn require(self, action: &'static str) -> Response<'a, ()> {
-        Box::pin(
-            self.0
-                .lanes
-                .router
-                .require_level(FeatureLevel::RELEASE_0_3, action),
-        )
-    }
-
     /// [`crate::Node::transact`], together with operations on the state store. Reads are linearizable.
     ///
     /// After an unknown outcome it finds out what happened, so `OutcomeUnknown` means that this failed too.
     pub fn transact(self, request: &'a TransactRequest, state: &'a StateRequest) -> Response<'a, Transacted> {
         Box::pin(async move {
             let (lanes, started) = (&self.0.lanes, Instant::now());
-            if !state.messages.is_empty() {
-                let action = "a transaction with a message queue";
-                Box::pin(lanes.router.require_level(FeatureLevel::RELEASE_0_4, action)).await?;
-            } else if !state.is_empty() {
-                self.require("a request with KV, locks, timers, positions or streams")
-                    .await?;
-            }
             let _reserved = if state.fires_timers() {
                 lanes.quotas.admit_timers(&request.pushes).await?
             } else {
@@ -227,7 +209,6 @@ impl<'a> StateStore<'a> {
         offset: Offset,
     ) -> Response<'a, bool> {
         Box::pin(async move {
-            self.require("setting positions").await?;
             if self.0.lanes.known_queue(queue).is_none() {
                 self.0.lanes.router.catalog_up_to_date().await?;
             }

@@ -33,7 +33,7 @@ pub(crate) fn group_key(origin: &str, error: &str) -> u64 {
 }
 
 /// The key of a group by pattern. It differs from every [`group_key`], so a key alone says which errors it
-/// means. One is issued for dead letters from feature level 8, and for parked lanes from level 9.
+/// means.
 pub(crate) fn pattern_key(origin: &str, error: &str) -> u64 {
     content_hash(&[origin.as_bytes(), error_pattern(error).as_bytes(), b"pattern"])
 }

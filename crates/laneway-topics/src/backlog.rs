@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_node::FeatureLevel;
 use laneway_node::internal::consumer::Outcome;
 use laneway_node::messages::{
     DeadLetterInfo, Error, ErrorCode, Messages, Queue, QueueRef, ResourceId, SettleAction, WallTime,
@@ -240,10 +239,7 @@ impl Topics {
         is_final: fn(&Error) -> bool,
     ) -> Vec<Failed<'a>> {
         let copies: Vec<_> = failed.iter().map(|one| one.copy).collect();
-        let mut infos: Vec<_> = failed.iter().map(|one| one.info.clone()).collect();
-        if self.0.node.feature_level() < FeatureLevel::RELEASE_0_4 {
-            infos.clear();
-        }
+        let infos: Vec<_> = failed.iter().map(|one| one.info.clone()).collect();
         let results = self
             .send_copies(queue, &copies, Destination::DeadLetterQueue(&infos))
             .await;

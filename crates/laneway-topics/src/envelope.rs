@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use laneway_node::FeatureLevel;
 use laneway_node::messages::{Attribute, Error, NewMessage};
 use serde_json::{Map, Value, json};
 
@@ -130,8 +129,7 @@ impl Topics {
         let version = self.signature_version(&TopicRef::new(project, &record.topic));
         // A queue gets copies only from the topics of its own project.
         let named_project = matches!(receiver, Receiver::Url(_)).then_some(project);
-        let is_wanted = named_project.is_some() || version.is_some() || !record.origin.is_empty();
-        if is_wanted && self.0.node.feature_level() >= FeatureLevel::RELEASE_0_4 {
+        if named_project.is_some() || version.is_some() || !record.origin.is_empty() {
             let is_version_2 = version.as_deref() == Some("2");
             return self.sign(fields, named_project, is_version_2, origin).await;
         }

@@ -46,7 +46,7 @@ const QUEUE_ATTRIBUTES_MAX: usize = 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Destination<'a> {
     Subscriber,
-    /// Why each copy is there. Empty below feature level 4.
+    /// Why each copy is there.
     DeadLetterQueue(&'a [DeadLetterInfo]),
 }
 
@@ -73,7 +73,7 @@ impl Topics {
         let Ok(deliveries) = self.remaining(project, inbox, batch).await else {
             return Outcome::stalled(batch.len());
         };
-        let (mut shares, obeys_quota) = (BTreeMap::new(), self.records_progress(inbox));
+        let mut shares = BTreeMap::new();
         for delivery in &deliveries {
             let Delivery { notification, target } = *delivery;
             let share = shares.entry(target.subscription).or_insert_with(|| Share {
@@ -81,7 +81,7 @@ impl Topics {
                 subscription: target.subscription,
                 queue: target.queue.as_deref(),
                 deliveries: Vec::new(),
-                obeys_quota,
+                obeys_quota: true,
             });
             share.deliveries.push(*delivery);
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use laneway_node::internal::Annotations;
 use laneway_node::messages::{Attribute, DEFAULT_PROJECT, Error, ErrorCode};
-use laneway_node::{FeatureLevel, PushItem, bounded_json};
+use laneway_node::{PushItem, bounded_json};
 
 use crate::envelope::attribute_text;
 use crate::error::Error as TopicError;
@@ -24,10 +24,7 @@ impl Topics {
         if topic.project != DEFAULT_PROJECT {
             return Err(TopicError::invalid("only the default project has lane queues"));
         }
-        let node = &self.0.node;
-        node.require_level(FeatureLevel::RELEASE_0_4, "subscribing a lane queue")
-            .await?;
-        match node.require_lane_queue(name).await {
+        match self.0.node.require_lane_queue(name).await {
             Err(error) if error.code == ErrorCode::QueueNotFound => Err(TopicError::invalid(format!(
                 "laneQueue {name:?} is not the name of a lane queue; create it first, or give a message queue as queue"
             ))),

@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use laneway_node::RequestError;
 use laneway_node::messages::{MessageId, Queue, ResourceId, SettleAction, WallTime};
 use laneway_node::registry::{Table, Write, tables};
-use laneway_node::{FeatureLevel, RequestError};
 use laneway_storage::codec;
 
 use crate::directory::topic_key;
@@ -17,7 +17,7 @@ use crate::record::{Delivery, Notification, Record, Stamp};
 use crate::topics::Topics;
 use crate::types::TopicRef;
 
-/// [`Positions`] under the key of their topic. Needs feature level 4.
+/// [`Positions`] under the key of their topic.
 pub(crate) const POSITIONS: Table = tables::TOPIC_POSITIONS;
 
 /// The longest pause between two attempts at a copy that has no room.
@@ -40,10 +40,6 @@ impl Delivery<'_> {
 }
 
 impl Topics {
-    pub(crate) fn records_progress(&self, inbox: &Queue) -> bool {
-        !inbox.is_fifo() || self.0.node.feature_level() >= FeatureLevel::RELEASE_0_4
-    }
-
     /// The batch's copies, without those that an earlier attempt sent.
     pub(crate) async fn remaining<'a>(
         &self,
@@ -53,7 +49,7 @@ impl Topics {
     ) -> Result<Vec<Delivery<'a>>, RequestError> {
         let is_retry = batch.iter().any(|notification| notification.receive_count > 1);
         let mut positions = Positions::new();
-        if is_retry && inbox.is_fifo() && self.records_progress(inbox) {
+        if is_retry && inbox.is_fifo() {
             Box::pin(self.0.registry.sync(POSITIONS)).await?;
             for topic in BTreeSet::from_iter(batch.iter().map(|one| &one.record.topic)) {
                 positions.extend(self.positions(&TopicRef::new(project, topic)));
@@ -82,8 +78,7 @@ impl Topics {
         let (mut replaced, mut is_recorded) = (BTreeSet::new(), true);
         if has_progress && !unsent.is_empty() {
             if inbox.is_fifo() {
-                is_recorded =
-                    self.records_progress(inbox) && self.store_positions(project, attempted, unsent).await;
+                is_recorded = self.store_positions(project, attempted, unsent).await;
             } else {
                 (replaced, is_recorded) = self.store_remainders(inbox, batch, unsent).await;
             }

@@ -25,7 +25,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::ids::hash_hex;
 use crate::topics::Topics;
 
-/// A [`StoredKey`] for each master key that the cluster has had. Needs feature level 4.
+/// A [`StoredKey`] for each master key that the cluster has had.
 const KEYS: Table = tables::TOPIC_SIGNING_KEYS;
 
 const KEY_BITS: usize = 2_048;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use laneway_node::FeatureLevel;
 use laneway_node::messages::{ErrorCode, Page, PageRequest, ResourceId, WallTime};
 
 use crate::directory::{Row, Stored, subscription_key};
@@ -198,14 +197,7 @@ impl Topics {
             Endpoint::Url(_) if subscription.topic.is_fifo() => {
                 Err(Error::invalid("only queues can subscribe to a fifo topic"))
             }
-            Endpoint::Url(url) => {
-                let has_credentials = self.0.options.outbound.check_url(url).map_err(Error::Invalid)?;
-                if has_credentials {
-                    let action = "subscribing a URL with a user name or password";
-                    Box::pin(self.0.node.require_level(FeatureLevel::RELEASE_0_4, action)).await?;
-                }
-                Ok(())
-            }
+            Endpoint::Url(url) => self.0.options.outbound.check_url(url).map_err(Error::Invalid),
         }
     }
 

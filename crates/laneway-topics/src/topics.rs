@@ -7,7 +7,7 @@ use laneway_node::budget::ResponseBudget;
 use laneway_node::memory::{Cap, MemoryKind};
 use laneway_node::messages::{Messages, Page, PageRequest, ResourceId};
 use laneway_node::registry::{Registry, Write, WriteError};
-use laneway_node::{FeatureLevel, Node, RequestError};
+use laneway_node::{Node, RequestError};
 use laneway_webhook::internal::Outbound;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -110,8 +110,6 @@ impl Topics {
         };
         edit(&mut topic.settings);
         validate::topic(&topic)?;
-        let level = FeatureLevel::RELEASE_0_3;
-        Box::pin(self.0.node.require_level(level, "creating a topic")).await?;
         loop {
             match self.topic(name).await {
                 Err(Error::TopicNotFound) => {}

@@ -122,7 +122,7 @@ pub enum Endpoint {
     Queue(String),
     /// An `http` or `https` URL.
     Url(String),
-    /// The name of a lane queue. Needs feature level 4.
+    /// The name of a lane queue.
     LaneQueue(String),
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use laneway_node::messages::ResourceId;
 use reqwest::header::{HeaderName, HeaderValue};
 
-use crate::address::{AddressPolicy, has_credentials};
+use crate::address::AddressPolicy;
 use crate::dispatcher::Options;
 use crate::sender::{Cause, Sender};
 use crate::shares::{Account, Amount, Shares};
@@ -62,12 +62,10 @@ impl Outbound {
         self.sender.get_or_init(build).as_ref()
     }
 
-    /// Checks a URL without resolving its host, and returns whether it has a user name or password.
-    pub fn check_url(&self, url: &str) -> Result<bool, String> {
+    /// Checks a URL without resolving its host.
+    pub fn check_url(&self, url: &str) -> Result<(), String> {
         let parsed = self.policy.parse_url_with_credentials(url);
-        parsed
-            .map(|url| has_credentials(&url))
-            .map_err(|error| error.to_string())
+        parsed.map(drop).map_err(|error| error.to_string())
     }
 
     /// Waits until the subscription may send, and returns how many requests and bytes. It reserves nothing.

@@ -3,9 +3,8 @@
 //! A signing secret alone is `digest (32) ‖ nonce (12) ‖ ciphertext ‖ tag (16)`. The keyed digest lets the
 //! node tell whether a request that repeats an idempotency key has the same secrets.
 //!
-//! With headers, which need feature level 3, the plaintext is [`Secrets`] as JSON, and
-//! `HEADERS_MARKER ‖ summary ‖ "\n"` follows the digest. One stored value makes creation atomic: no delivery
-//! can lack its headers.
+//! With headers, the plaintext is [`Secrets`] as JSON, and `HEADERS_MARKER ‖ summary ‖ "\n"` follows the
+//! digest. One stored value makes creation atomic: no delivery can lack its headers.
 
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
+use laneway_node::Node;
 use laneway_node::messages::{Error, ErrorCode, NewSubscription, QueueRef, Subscription};
-use laneway_node::{FeatureLevel, Node, RequestError};
 use reqwest::header::HeaderName;
 
 use crate::address::AddressPolicy;
@@ -50,29 +50,13 @@ impl fmt::Debug for SubscribeRequest {
     }
 }
 
-/// Valid headers, which the cluster is able to store.
+/// Valid headers.
 #[derive(Default)]
 pub struct SecretHeaders(BTreeMap<String, String>);
 
 impl SecretHeaders {
-    /// What [`Self::check`] finds without a node.
-    pub fn validate(headers: BTreeMap<String, String>) -> Result<(), String> {
-        normalize(headers).map(drop)
-    }
-
-    /// Errors: an invalid header, or a conflict until an upgrade is finalized.
-    pub async fn check(node: &Node, headers: BTreeMap<String, String>) -> Result<Self, RequestError> {
-        let code = ErrorCode::InvalidRequest;
-        let headers = normalize(headers).map_err(|message| RequestError {
-            class: code.class(),
-            code: code.as_str(),
-            message,
-        })?;
-        if !headers.is_empty() {
-            node.require_level(FeatureLevel::RELEASE_0_3, "a subscription with headers")
-                .await?;
-        }
-        Ok(Self(headers))
+    pub fn new(headers: BTreeMap<String, String>) -> Result<Self, String> {
+        normalize(headers).map(Self)
     }
 }
 

@@ -183,17 +183,14 @@ pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics], large: &[Lar
 }
 
 #[rustfmt::skip]
-pub(super) fn group(page: &mut Page, group: &GroupInfo, unsettled: Option<Unsettled>) {
+pub(super) fn group(page: &mut Page, group: &GroupInfo, unsettled: Unsettled) {
     let labels = [("queue", &*group.queue), ("group", &*group.row.name)];
     let oldest = age(group.oldest_ready, group.now);
     page.add_all(&labels, &[
         ("group_lag_messages", group.lag, "Unsettled messages, including leased ones."),
         ("group_oldest_ready_seconds", oldest, "Longest wait of a message in an unleased lane; 0 if none."),
-    ]);
-    let Some(Unsettled { oldest_age_ms, stuck_lanes }) = unsettled else { return };
-    page.add_all(&labels, &[
-        ("group_oldest_unsettled_seconds", oldest_age_ms / 1000, "Age of the oldest unsettled message; 0 if none."),
-        ("group_stuck_lanes", stuck_lanes, "Lanes whose first unsettled message has failed or timed out."),
+        ("group_oldest_unsettled_seconds", unsettled.oldest_age_ms / 1000, "Age of the oldest unsettled message; 0 if none."),
+        ("group_stuck_lanes", unsettled.stuck_lanes, "Lanes whose first unsettled message has failed or timed out."),
     ]);
 }
 
@@ -221,11 +218,8 @@ pub(super) fn message_queue(page: &mut Page, report: &MessageQueueReport) {
         ("message_queue_dead_letters", counts.dead_lettered, "Its messages now in its dead-letter queue."),
         ("message_queue_dead_lettered_total", counts.dead_lettered_total, "Messages dead-lettered."),
         ("message_queue_is_dead_letter_queue", report.is_dead_letter_queue.into(), "1 if it takes the dead letters of a queue or realm."),
-    ]);
-    let Some(Unsettled { oldest_age_ms, stuck_lanes }) = report.unsettled else { return };
-    page.add_all(&labels, &[
-        ("message_queue_oldest_unsettled_seconds", oldest_age_ms / 1000, "Age of the oldest message, also if it is in flight or delayed; 0 if none."),
-        ("message_queue_stuck_lanes", stuck_lanes, "FIFO groups whose first message has failed or timed out; in a standard queue, such messages."),
+        ("message_queue_oldest_unsettled_seconds", report.unsettled.oldest_age_ms / 1000, "Age of the oldest message, also if it is in flight or delayed; 0 if none."),
+        ("message_queue_stuck_lanes", report.unsettled.stuck_lanes, "FIFO groups whose first message has failed or timed out; in a standard queue, such messages."),
     ]);
 }
 

@@ -40,11 +40,9 @@ pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Respons
     let filter = filter(call.query.text("group"), call.query.text("search"))?;
     let (inspector, scope) = (call.gateway.node.inspector(), scope(&call)?);
     let _memory = reserve_for_listing().await?;
-    let found = if super::by_pattern(&call)? {
-        inspector.pattern_groups(scope, filter).await?
-    } else {
-        inspector.error_groups(scope, filter).await?
-    };
+    let found = inspector
+        .error_groups(scope, filter, super::by_pattern(&call)?)
+        .await?;
     let all = || found.groups.iter().map(|(.., group)| group);
     let body = wire::ErrorGroups {
         total: found.groups.len(),
@@ -187,7 +185,7 @@ pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Res
     let (id, body): (_, LetterReplay) = (id?, call.body()?);
     call.free_body();
     let source = source(&call).await?;
-    let audience = audience(&call, &source, body.only_failed_group).await?;
+    let audience = audience(&source, body.only_failed_group)?;
     let is_edited = body.payload.is_some();
     if is_edited {
         // An edit puts the caller's own content into the queue.
@@ -286,19 +284,15 @@ pub(super) async fn source(call: &Call) -> Result<Source, ApiError> {
     Ok(call.gateway.node.inspector().dead_letter_source(scope).await?)
 }
 
-pub(super) async fn audience(
-    call: &Call,
-    source: &Source,
-    only_failed_group: Option<bool>,
-) -> Result<Audience, ApiError> {
-    let service = call.gateway.node.dead_letter_service();
+pub(super) fn audience(source: &Source, only_failed_group: Option<bool>) -> Result<Audience, ApiError> {
     match only_failed_group {
-        None => Ok(service.default_audience(source.kind).await?),
+        // The other groups have their own outcome.
+        None if source.kind == Kind::Lane => Ok(Audience::FailedGroup),
         Some(true) if source.kind != Kind::Lane => Err(ApiError::bad_request(
             "onlyFailedGroup applies only to lane queues: other dead letters always return to their own source alone",
         )),
         Some(true) => Ok(Audience::FailedGroup),
-        Some(false) => Ok(Audience::AllGroups),
+        None | Some(false) => Ok(Audience::AllGroups),
     }
 }
 

@@ -75,7 +75,7 @@ async fn start(call: Call, action: Action) -> Result<Response, ApiError> {
     let mut options = TaskOptions {
         letters: None,
         audience: match action {
-            Action::Replay => audience(&call, &source, body.only_failed_group).await?,
+            Action::Replay => audience(&source, body.only_failed_group)?,
             Action::Discard if body.only_failed_group == Some(true) => {
                 return Err(ApiError::bad_request("onlyFailedGroup applies only to a replay"));
             }

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
-use laneway_node::{AckItem, AckOutcome, AckReply, AckRequest, FeatureLevel, RequestId};
+use laneway_node::{AckItem, AckOutcome, AckReply, AckRequest, RequestId};
 use laneway_wire::limits::{GROUP_DEFAULT, REASON_BYTES_MAX};
 use laneway_wire::{AckBatchRequest, AckResult};
 
@@ -94,7 +94,7 @@ pub(super) fn results<'a>(
         .map(|(index, ((id, has_lease), reply))| {
             let mut result = result(index, id, reply);
             if !has_lease && reply.outcome == AckOutcome::Applied(AckedItem::LeaseInvalid) {
-                result.error = Some(no_lease_text(gateway).into());
+                result.error = Some(NO_LEASE.into());
             }
             result
         })
@@ -103,13 +103,7 @@ pub(super) fn results<'a>(
 }
 
 /// Why a failure without a lease id was rejected. Clients look for the first words.
-fn no_lease_text(gateway: &Gateway) -> &'static str {
-    if gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3 {
-        "invalid or expired lease: the lane is not leased, so only status dlq on its first unsettled message is accepted"
-    } else {
-        "invalid or expired lease: the lane is not leased; pop the message first, or run laneway ctl cluster finalize to dead-letter it without a lease"
-    }
-}
+const NO_LEASE: &str = "invalid or expired lease: the lane is not leased, so only status dlq on its first unsettled message is accepted";
 
 /// Reads and checks the body of a single ack.
 pub(crate) fn parse_single(request_id: Option<RequestId>, body: &[u8]) -> Result<AckRequest, ApiError> {

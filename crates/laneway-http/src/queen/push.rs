@@ -41,7 +41,6 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
     scope::check_pushes(gateway.principal(), &request.items)?;
     let queues = request.items.iter().map(|item| &*item.queue);
     kinds::reject_message_queues(&gateway, &parts, queues).await?;
-    headers::fit_to_level(&gateway, &mut request.items).await?;
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.items);
     // The node frees the body once it has copied the payloads.
     received.bytes = Bytes::new();
@@ -105,7 +104,6 @@ fn read(
         producer,
         &received.bytes,
         binary::messages_max(&gateway.bodies),
-        headers::Invalid::at(gateway),
     )?;
     binary::charge_messages(&gateway.bodies, received, request.items.len() as u64)?;
     Ok((request, false))
@@ -181,7 +179,6 @@ pub(crate) fn parse(
     producer: Option<Arc<str>>,
     body: &Bytes,
     items_max: usize,
-    invalid_headers: headers::Invalid,
 ) -> Result<PushRequest, ApiError> {
     let (request, has_headers) =
         with_extensions(|| json::parse_limited(body, items_max, ApiError::too_many_items));
@@ -200,8 +197,7 @@ pub(crate) fn parse(
             .zip(extensions.items.iter().flatten())
             .enumerate()
         {
-            invalid_headers
-                .handle(headers::attach(item, given.headers).map_err(|error| error.at("item", at)))?;
+            headers::attach(item, given.headers).map_err(|error| error.at("item", at))?;
         }
     }
     Ok(PushRequest { request_id, items })
@@ -291,13 +287,7 @@ mod tests {
     use super::*;
 
     fn read(body: &str) -> Result<PushRequest, ApiError> {
-        parse(
-            None,
-            None,
-            &Bytes::copy_from_slice(body.as_bytes()),
-            100,
-            headers::Invalid::Rejected,
-        )
+        parse(None, None, &Bytes::copy_from_slice(body.as_bytes()), 100)
     }
 
     #[test]

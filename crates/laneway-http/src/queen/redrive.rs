@@ -12,7 +12,7 @@ use laneway_core::ids::DeadLetterId;
 use laneway_node::access::Permission;
 use laneway_node::internal::Buffer;
 use laneway_node::internal::{Audience, DeadLetterScope, Page};
-use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, FeatureLevel, ReplayReply};
+use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, ReplayReply};
 use laneway_wire::dead_letters::ReplayOptions;
 use laneway_wire::limits::{DEAD_LETTERS_DEFAULT, DEAD_LETTERS_MAX, SKIP_MAX};
 use laneway_wire::{
@@ -29,15 +29,11 @@ use crate::gateway::{Gateway, peak};
 use crate::json;
 use crate::names::{Segments, check_group, check_names, quoted, request_id};
 use crate::query::Query;
-use crate::{stamp, warning};
+use crate::stamp;
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let raw_query = request.uri().query().unwrap_or_default();
-    let (filter, mut scope) = (filter(raw_query)?, scope(raw_query)?);
-    if scope != DeadLetterScope::default() && gateway.node.feature_level() < FeatureLevel::RELEASE_0_3 {
-        warning::add("partition, from and to are ignored until the upgrade is finalized".to_owned());
-        scope = DeadLetterScope::default();
-    }
+    let (filter, scope) = (filter(raw_query)?, scope(raw_query)?);
     let letters = Letters {
         pagination: Pagination {
             limit: filter.limit,

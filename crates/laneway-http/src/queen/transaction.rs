@@ -93,7 +93,6 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
         riders,
         ..
     } = parsed;
-    headers::fit_to_level(&gateway, &mut request.pushes).await?;
     gateway.bodies.charge(&mut received, riders.decoded_bytes())?;
     let mut riders = match Box::pin(riders.admit(&gateway, gateway.principal())).await? {
         Ok(riders) => riders,
@@ -206,16 +205,16 @@ fn queue_results<'a>(
 
 /// Reads and checks a body of either form.
 fn read(gateway: &Gateway, parts: &Parts, received: &mut Received) -> Result<Parsed, Unfit> {
-    let (producer, invalid_headers) = (push::producer(gateway), headers::Invalid::at(gateway));
+    let producer = push::producer(gateway);
     if !binary::is_binary(&parts.headers) {
         check_size(received.bytes.len())?;
-        return parse(producer, &received.bytes, invalid_headers);
+        return parse(producer, &received.bytes);
     }
     let body = binary::transaction(&gateway.bodies, received, producer.clone())?;
     let messages = body.items.iter();
     let messages = messages.map(|item| item.payload.len() + item.transaction_id.len());
     check_size(body.head.len() + messages.sum::<usize>())?;
-    let mut parsed = parse(producer, &body.head, invalid_headers)?;
+    let mut parsed = parse(producer, &body.head)?;
     parsed.order.extend(body.items.iter().map(|_| Kind::Push));
     parsed.request.pushes.extend(body.items);
     parsed.counts = body.counts;
@@ -332,11 +331,7 @@ pub(super) fn rollback_text(request: &TransactRequest, rollback: Rollback) -> (&
 }
 
 /// Reads and checks a body. Payloads stay where they are: slices of it.
-pub(crate) fn parse(
-    producer: Option<Arc<str>>,
-    body: &Bytes,
-    invalid_headers: headers::Invalid,
-) -> Result<Parsed, Unfit> {
+pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, Unfit> {
     let (given, is_extended) = with_extensions(|| json::parse(body));
     let given: laneway_wire::TransactionRequest<'_> = given?;
     let extensions: Option<Extensions<'_>> = is_extended.then(|| json::parse(body)).transpose()?;
@@ -384,7 +379,7 @@ pub(crate) fn parse(
                     let place = || format!("operations[{at}].items[{number}]");
                     let mut item = push_item(body, place, item, &mut lanes)?;
                     let given = headers_of(extensions.as_ref(), at, number);
-                    invalid_headers.handle(headers::attach(&mut item, given))?;
+                    headers::attach(&mut item, given)?;
                     parsed.order.push(Kind::Push);
                     parsed.request.pushes.push(item);
                 }

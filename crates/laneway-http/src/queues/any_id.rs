@@ -38,8 +38,7 @@ impl AnyId {
         let (project, never) = (call.caller().project(), Box::pin(std::future::pending()));
         match call.messages().job(project, job, 0, never).await {
             Ok(status) => find(status.job.record.message).await,
-            // Below feature level 4 there are no jobs.
-            Err(error) if matches!(error.class, ErrorClass::NotFound | ErrorClass::Conflict) => Ok(None),
+            Err(error) if error.class == ErrorClass::NotFound => Ok(None),
             Err(error) => Err(error.into()),
         }
     }

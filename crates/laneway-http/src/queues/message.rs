@@ -33,7 +33,6 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     for (index, message) in body.messages.into_iter().enumerate() {
         let mut outgoing =
             new_message(message).map_err(|why| ApiError::bad_request(format!("messages[{index}]: {why}")))?;
-        call.messages().require_job_fields(outgoing.job).await?;
         outgoing.message.trace_parent = trace_parent;
         outgoing.sender = sender;
         messages.push(outgoing);
@@ -122,7 +121,6 @@ async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), 
     let (queue, text) = (call.queue().await?, call.item()?);
     let id = AnyId::parse(&text)
         .ok_or_else(|| ApiError::bad_request(format!("messageId {} is not a message's id", quoted(&text))))?;
-    call.messages().require_controls("changing a message").await?;
     let may_purge = call.caller().check(Permission::Purge);
     let (queue, is_purger) = (&queue, may_purge.is_ok());
     let change = id.find(call, |id| async move {

@@ -4,7 +4,6 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::internal::OnExpired;
-use laneway_node::FeatureLevel;
 use laneway_node::messages::{ErrorCode, NewRedrive, REDRIVE_RATE_DEFAULT, Redrive, RedriveStatus};
 use laneway_wire::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use laneway_wire::queues as wire;
@@ -34,13 +33,6 @@ pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response
             )));
         }
     };
-    if on_expired != OnExpired::Drop {
-        let action = "a redrive that keeps expired messages";
-        call.gateway
-            .node
-            .require_level(FeatureLevel::RELEASE_0_3, action)
-            .await?;
-    }
     let new = NewRedrive {
         destination,
         rate: body.max_messages_per_second,

@@ -13,7 +13,6 @@ use serde_json::value::RawValue;
 use super::call::Call;
 use super::log::with_log;
 use crate::error::ApiError;
-use crate::failures::describe_nacks;
 use crate::gateway::Gateway;
 use crate::json;
 
@@ -98,10 +97,7 @@ pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response,
             extras,
         )
     });
-    let (actions, mut extras): (Vec<_>, Vec<_>) = items.unzip();
-    let receipts = actions.iter().map(|(receipt, _)| receipt.as_str()).collect();
-    describe_nacks(&call.gateway, &queue, receipts, &mut extras).await?;
-    settle(&call, &queue, (actions, extras)).await
+    settle(&call, &queue, items.unzip()).await
 }
 
 /// Workers before 0.9 give no reason, so their error's text stands for it.
@@ -124,9 +120,7 @@ pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Re
         extras.details = failure_details(item.error_class.as_deref(), item.stack.as_deref()).map(Box::new);
         ((item.receipt, item.error), extras)
     });
-    let (errors, mut extras): (Vec<_>, Vec<_>) = items.unzip();
-    let receipts = errors.iter().map(|(receipt, _)| receipt.as_str()).collect();
-    describe_nacks(&call.gateway, &queue, receipts, &mut extras).await?;
+    let (errors, extras): (Vec<_>, Vec<_>) = items.unzip();
     let outcomes = call
         .messages()
         .dead_letter(&queue, errors, extras, call.idempotency_key()?)

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::access::Permission;
 use laneway_node::internal::DeliveryStatus;
-use laneway_node::messages::{ErrorCode, QueueRef, ResourceId, Subscription};
+use laneway_node::messages::{Error, ErrorCode, QueueRef, ResourceId, Subscription};
 use laneway_webhook::SubscribeRequest;
 use laneway_webhook::internal::{SecretHeaders, SecretSummary, redact_url, subscribe_with_headers};
 use laneway_wire::queues as wire;
@@ -26,7 +26,8 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         secret: body.secret,
     };
     let (node, policy) = (&call.gateway.node, &call.gateway.config.webhook_addresses);
-    let headers = SecretHeaders::check(node, body.headers.unwrap_or_default()).await?;
+    let headers = SecretHeaders::new(body.headers.unwrap_or_default())
+        .map_err(|message| Error::new(ErrorCode::InvalidRequest, message))?;
     let (paused, key) = (body.paused == Some(true), call.idempotency_key()?);
     let created = subscribe_with_headers(node, policy, &queue, new, headers, paused, key).await?;
     let details = to_wire(&call, created, Some(DeliveryStatus::default()));

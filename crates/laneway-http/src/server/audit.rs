@@ -3,7 +3,6 @@
 
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use laneway_node::FeatureLevel;
 use laneway_node::access::{AuditAction, Permission, Principal};
 use laneway_node::messages::QueueRef;
 
@@ -55,9 +54,7 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         Permission::Cluster if path == "/admin/v1/backup" => {
             gateway.requires_credentials().then_some(AuditAction::Peek)
         }
-        Permission::Cluster if method == "post" => {
-            (gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3).then_some(AuditAction::ChangeCluster)
-        }
+        Permission::Cluster if method == "post" => Some(AuditAction::ChangeCluster),
         Permission::QueuesUpdate if path.ends_with("/rate") => Some(AuditAction::ChangeRate),
         Permission::RedrivesStart => Some(AuditAction::Redrive),
         Permission::RedrivesCancel => Some(AuditAction::CancelRedrive),

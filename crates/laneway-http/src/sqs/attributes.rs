@@ -54,18 +54,18 @@ pub(super) async fn set(call: &Call, mut params: Params) -> Result<Value> {
     call.update(&queue, patch).await
 }
 
-/// Switches encryption as `SqsManagedSseEnabled` asks. Without a key the request still succeeds, as it did in
-/// 0.2, and the attribute stays false.
+/// Switches encryption as `SqsManagedSseEnabled` asks. Without a key the request still succeeds, and the
+/// attribute stays false.
 pub(super) fn set_encryption(call: &Call, queue: &str, patch: &mut QueuePatch) {
     let Some(is_wanted) = patch.metadata.get(&metadata_key(ENCRYPTED)).map(Option::is_some) else {
         return;
     };
-    if !is_wanted || call.messages().has_controls() && call.messages().can_encrypt() {
+    if !is_wanted || call.messages().can_encrypt() {
         patch.set_flag(Flag::Encrypted, is_wanted);
     } else {
         tracing::warn!(
             ?queue,
-            "ignored SqsManagedSseEnabled: it needs encryption_key_file on every node, and feature level 3"
+            "ignored SqsManagedSseEnabled: it needs encryption_key_file on every node"
         );
     }
 }

@@ -1,7 +1,6 @@
 //! What operators need beyond their key's own project, and while the catalog has no quorum.
 
 use laneway_core::ids::PartitionId;
-use laneway_raft::FeatureLevel;
 
 use super::credentials::Credential;
 use super::keys::check_project;
@@ -41,11 +40,6 @@ impl Access {
         }
         caller.check(Permission::Keys)?;
         check_project(project)?;
-        // A node of release 0.2 would serve the same request in the default project.
-        let action = "acting in another project";
-        self.router
-            .require_level(FeatureLevel::RELEASE_0_3, action)
-            .await?;
         Ok(caller.in_project(project))
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use laneway_core::access::{AccessCommand, AuditAction, AuditEvent, AuditFilter, AuditRecord};
 use laneway_core::ids::PartitionId;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -120,12 +119,6 @@ impl Access {
         target: &str,
         detail: &str,
     ) -> Result<(), RequestError> {
-        let action = match action {
-            _ if self.is_known_everywhere(action) => action,
-            AuditAction::Fetch | AuditAction::Receive => AuditAction::Peek,
-            AuditAction::ExpireQueue => AuditAction::Delete,
-            _ => return Ok(()),
-        };
         let truncated = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
         let record = AuditRecord {
             actor: truncated(caller.actor()),
@@ -149,28 +142,10 @@ impl Access {
     ) -> Result<Vec<AuditEvent>, AccessError> {
         caller.check(Permission::Audit)?;
         filter.project = caller.visible_project().or(filter.project);
-        if filter
-            .action
-            .is_some_and(|action| !self.is_known_everywhere(action))
-        {
-            return Ok(Vec::new());
-        }
         Ok(self
             .router
             .at_group(PartitionId::CATALOG, ListEvents { filter, limit })
             .await?)
-    }
-
-    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks,
-    /// expiries as deletions, and other changes not at all.
-    fn is_known_everywhere(&self, action: AuditAction) -> bool {
-        let level = self.router.feature_level();
-        action <= AuditAction::RevokeKey
-            || (action <= AuditAction::ChangeRate && level >= FeatureLevel::RELEASE_0_3)
-            || (action <= AuditAction::FreeLock && level >= FeatureLevel::RELEASE_0_4)
-            || (action <= AuditAction::CancelWorkflow && level >= FeatureLevel::RELEASE_0_5)
-            || (action <= AuditAction::ExpireQueue && level >= FeatureLevel::RELEASE_0_6)
-            || level >= FeatureLevel::RELEASE_0_8
     }
 }
 

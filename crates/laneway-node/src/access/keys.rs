@@ -7,7 +7,6 @@ use laneway_core::access::{API_KEYS_MAX, AccessCommand, AccessReply, ApiKey, Api
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -154,12 +153,6 @@ impl Access {
         {
             return Err(Denied::Project.into());
         }
-        if !spec.roles.iter().all(|role| ROLES.contains(&role.as_str())) {
-            let action = "a key with single permissions";
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_3, action)
-                .await?;
-        }
         if !caller.in_default_project()
             && self.keys(caller, ApiKeyId(0), PROJECT_KEYS_MAX).await?.len() == PROJECT_KEYS_MAX
         {
@@ -230,7 +223,7 @@ impl Access {
 
     pub(super) async fn propose(&self, command: AccessCommand) -> Result<AccessReply, RequestError> {
         let is_switched = self.router.replicas.catalog.machine().limits_audit_per_project();
-        if !is_switched && self.router.feature_level() >= FeatureLevel::RELEASE_0_3 {
+        if !is_switched {
             Box::pin(self.commit(AccessCommand::LimitPerProject)).await?;
         }
         self.commit(command).await

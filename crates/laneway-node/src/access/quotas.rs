@@ -47,7 +47,6 @@ impl Access {
     ) -> Result<ProjectQuotas, AccessError> {
         caller.check(Permission::Cluster)?;
         check_project(project)?;
-        // This one needs the higher feature level, so a request that is too early changes nothing.
         if let Some(limit) = schedule_runs {
             self.quotas.set_schedule_runs(project, limit).await?;
         }

@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Covers a queue or one of its consumer groups. Nodes exchange it from feature level 3 on, so its fields are
-/// fixed.
+/// Covers a queue or one of its consumer groups. Nodes exchange it, so its fields are fixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsettled {
     /// Age of the oldest message that is not settled, whether it is ready, in flight or held back; 0 if there

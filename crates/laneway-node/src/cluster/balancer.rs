@@ -3,8 +3,6 @@
 
 mod planner;
 
-use laneway_raft::FeatureLevel;
-
 use super::Cluster;
 use super::load::{NodeLoad, WINDOW};
 use super::overrides::LeaderOverrides;
@@ -16,7 +14,7 @@ impl Cluster {
     pub(super) async fn balance(&self, samples: &mut Vec<Vec<NodeLoad>>) -> Result<Next, RequestError> {
         self.forget_removed_nodes().await?;
         let overrides = self.overrides();
-        if overrides.balance_above() == 0 || self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+        if overrides.balance_above() == 0 {
             samples.clear();
             return Ok(Next::after(WINDOW));
         }

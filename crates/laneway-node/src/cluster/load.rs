@@ -72,7 +72,7 @@ impl Cluster {
         }
     }
 
-    /// One call for each responding peer. Below feature level 6, it knows only of this node.
+    /// One call for each responding peer.
     pub(crate) async fn survey_load(&self) -> Vec<NodeLoad> {
         let mut nodes = vec![self.own_load()];
         let peers = self.router.responding_peers();

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::{Write, WriteError, tables};
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
@@ -115,10 +114,6 @@ impl Cluster {
     }
 
     pub(crate) async fn change_leaders(&self, change: LeaderChange) -> Result<(), RequestError> {
-        let action = "pinning or balancing leaders";
-        self.router
-            .require_level(FeatureLevel::RELEASE_0_6, action)
-            .await?;
         match change {
             LeaderChange::Pin(only, node) => {
                 self.change_cluster(ClusterChange::TransferLeader(only, node))

@@ -32,7 +32,7 @@ const UNANSWERED_MAX: u32 = 7;
 const LATE_MIN: Duration = Duration::from_millis(200);
 
 /// As the body of a ping, it asks whether the peer serves all partitions. In the first byte of the response,
-/// it says yes. Releases before 0.7 never ask, and ignore the question.
+/// it says yes.
 const SERVES_ALL: u8 = 0x80;
 
 /// Pings a peer until the task is aborted.

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_raft::{FeatureLevel, node_number};
+use laneway_raft::node_number;
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
@@ -75,13 +75,6 @@ impl Cluster {
             return Err(conflict(
                 "this node has no replica of the catalog: use a node that has kept its data, or restore a backup",
             ));
-        }
-        // Raising the level takes the catalog's quorum and every member.
-        let (level, needed) = (self.router.feature_level(), FeatureLevel::RELEASE_0_3);
-        if level < needed {
-            return Err(conflict(format!(
-                "recovering a running cluster needs feature level {needed}, and the cluster is at {level}: use laneway recover on a stopped node, or restore a backup"
-            )));
         }
         Ok(())
     }

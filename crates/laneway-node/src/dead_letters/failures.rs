@@ -12,7 +12,6 @@ use laneway_core::internal::history::{
     Attempt, Details, FAILURE_TEXT_BYTES_MAX, Failure, HistoryCommand, HistoryKey, STACK_BYTES_MAX,
 };
 use laneway_core::messages::{Position, Receipt};
-use laneway_raft::FeatureLevel;
 use laneway_replica::partition::{Ask, Running};
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +48,7 @@ pub enum Subject {
 /// A delivery, as its consumer names it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum FailedDelivery {
+    /// No longer sent, because a nack carries its details. It keeps the next variant's tag.
     Message(QueueId, Receipt),
     Lane {
         lane: LaneId,
@@ -96,9 +96,6 @@ impl DeadLetters {
     /// Hands details to the partitions ahead of their nacks. It never fails: a nack must go on without them.
     pub fn describe_failures(&self, mut failures: Vec<DescribeFailure>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if self.lanes.router.feature_level() < FeatureLevel::RELEASE_0_4 {
-                return;
-            }
             failures.truncate(DESCRIBED_MAX);
             let calls = failures.into_iter().map(|failure| {
                 let lane = match &failure.delivery {
@@ -111,12 +108,9 @@ impl DeadLetters {
         })
     }
 
-    /// Oldest first. Empty below feature level 4, and for a message that is gone.
+    /// Oldest first. Empty for a message that is gone.
     pub fn failures(&self, subject: Subject) -> BoxFuture<'_, Result<Vec<Failure>, RequestError>> {
         Box::pin(async move {
-            if self.lanes.router.feature_level() < FeatureLevel::RELEASE_0_4 {
-                return Ok(Vec::new());
-            }
             let lane = subject.key().lane();
             let mut failures = self.at_lane(LetterId { lane, number: 0 }, subject).await?;
             for details in failures.iter_mut().filter_map(Failure::details_mut) {

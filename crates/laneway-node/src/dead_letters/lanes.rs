@@ -10,7 +10,7 @@ use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
 
 use super::filter::Predicate;
-use super::{DeadLetters, Found, Kind, Page, Stepped};
+use super::{DeadLetters, Found, Page, Stepped};
 use crate::api::triage::{Letter, LetterId, preview};
 use crate::api::{DeadLetterInfo, DeadLetterRef, ErrorClass, RequestError};
 use crate::lanes::Lanes;
@@ -84,16 +84,6 @@ pub(super) async fn discard(
         processed: try_join_all(deletions).await?.len() as u64,
         ..Stepped::default()
     })
-}
-
-impl DeadLetters {
-    /// The audience of a replay without `onlyFailedGroup`. Only a lane queue has a choice.
-    pub async fn default_audience(&self, kind: Kind) -> Result<Audience, RequestError> {
-        match kind {
-            Kind::Lane => Box::pin(self.lanes.default_audience()).await,
-            Kind::Message | Kind::Realm => Ok(Audience::default()),
-        }
-    }
 }
 
 /// Replays as many of `ids` as fit one batch.

@@ -20,7 +20,7 @@ use crate::routing::join::try_join_all;
 /// When a dead letter was filed, and where it is. The newest is the greatest.
 type Key = (WallTime, DeadLetterId, LaneId);
 
-/// Conditions beyond a [`DeadLetterFilter`]. Any but the default needs feature level 3.
+/// Conditions beyond a [`DeadLetterFilter`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterScope {
     /// Only lanes of this name.
@@ -60,11 +60,7 @@ impl Lanes {
             group: filter.group,
             wanted: filter.skip.saturating_add(candidates),
         };
-        let parts = if scope == DeadLetterScope::default() {
-            self.router.ask_all(newest).await?
-        } else {
-            self.router.ask_all(NewestIn(newest, scope)).await?
-        };
+        let parts = self.router.ask_all(NewestIn(newest, scope)).await?;
         let mut keys: Vec<Key> = parts.into_iter().flat_map(At::noted).collect();
         keys.sort_unstable_by(|one, other| other.cmp(one));
         let keys = keys.iter().skip(filter.skip).take(candidates).copied();
@@ -92,7 +88,7 @@ impl Row for DeadLetterInfo {
     }
 }
 
-/// The newest dead letters of a partition, by queue and group.
+/// The newest dead letters of a partition, by queue and group. Only release 0.9 sends it on its own.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Newest {
     queue: Option<QueueId>,

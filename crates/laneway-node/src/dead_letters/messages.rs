@@ -254,8 +254,7 @@ impl DeadLetters {
 
     /// Whether replayed messages get the rows by which their ids find them.
     async fn may_index_ids(&self, leader: &Leader<'_>) -> Result<bool, RequestError> {
-        Ok(self.lanes.router.feature_level() >= FeatureLevel::RELEASE_0_4
-            && !leader.fullness().is_short()
+        Ok(!leader.fullness().is_short()
             && leader.query(|tables, _| tables.control_rows()).await? < INDEXED_REPLAYS_MAX)
     }
 
@@ -421,7 +420,7 @@ impl AtLeader<DeadLetters> for ResolveLetters {
     }
 }
 
-/// Replays one dead letter, with a new payload if one is given. Needs feature level 3.
+/// Replays one dead letter, with a new payload if one is given.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplayLetter(pub(crate) Holder, pub(crate) LetterId, pub(crate) Option<Bytes>);
 

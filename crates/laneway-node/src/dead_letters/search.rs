@@ -79,7 +79,7 @@ impl AtLeader<DeadLetters> for SearchLetters<MessageHolder> {
     }
 }
 
-/// Groups the dead letters of queues of every kind by the patterns of their errors. Needs feature level 8.
+/// Groups the dead letters of queues of every kind by the patterns of their errors.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GroupByPattern(pub(crate) Vec<Holder>, pub(crate) Filter);
 

@@ -1,7 +1,6 @@
 //! What a task asks of a partition's leader: to count its dead letters, and to resolve the next batch.
 //!
-//! A dead letter is removed by the same command that replays it, so a step can be repeated. A task that
-//! release 0.2 can run is sent with the verbs of that release.
+//! A dead letter is removed by the same command that replays it, so a step can be repeated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,8 +33,7 @@ pub(crate) struct Selection {
     pub(super) cutoffs: Option<Cutoffs>,
 }
 
-/// What a task has beyond the fields of release 0.2. Any but the default needs feature level 3. Stored, so it
-/// never gains a serialized field.
+/// The options of a task that [`Selection`] lacks. Stored, so it never gains a serialized field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Extension {
     pub(super) kind: Kind,
@@ -43,7 +41,7 @@ pub(crate) struct Extension {
     /// Only these dead letters of a message queue or realm.
     pub(super) letters: Option<BTreeSet<LetterId>>,
     pub(super) audience: Audience,
-    /// Needs feature level 8. It is stored after the other fields, and sent as [`InErrorGroup`].
+    /// Stored after the other fields, and sent as [`InErrorGroup`].
     #[serde(skip)]
     pub(super) error_group: Option<u64>,
 }
@@ -111,14 +109,6 @@ impl DeadLetters {
     pub(super) async fn count(&self, job: &Job) -> Result<Counted, RequestError> {
         let router = &self.lanes.router;
         let in_partition = |route| async move {
-            if job.1.is_default() {
-                let count = CountV1(Arc::clone(&job.0));
-                return Ok(vec![
-                    router
-                        .at_route_with(self, router.leader_deadline(), route, count)
-                        .await?,
-                ]);
-            }
             let (mut parts, mut next) = (Vec::new(), Some(START));
             while let Some(from) = next {
                 let (count, deadline) = (Count(job.clone(), from), router.leader_deadline());
@@ -146,16 +136,14 @@ impl DeadLetters {
     /// Makes one attempt, so that a partition without a leader does not hold up the others.
     pub(super) async fn send_step(&self, route: Route, step: Step) -> Result<Stepped, RouteError> {
         let (router, now) = (&self.lanes.router, Instant::now());
-        if let Some(key) = step.job.1.error_group {
-            return router
-                .at_route_with(self, now, route, InErrorGroup(key, step))
-                .await;
+        match step.job.1.error_group {
+            Some(key) => {
+                router
+                    .at_route_with(self, now, route, InErrorGroup(key, step))
+                    .await
+            }
+            None => router.at_route_with(self, now, route, step).await,
         }
-        if !step.job.1.is_default() {
-            return router.at_route_with(self, now, route, step).await;
-        }
-        let step = StepV1(step.job.0, step.action, step.from.row(), step.rows_max);
-        Ok(router.at_route_with(self, now, route, step).await?.map(cursor_at))
     }
 
     async fn count_pages(
@@ -182,14 +170,6 @@ impl DeadLetters {
     }
 }
 
-/// A scan of a lane queue ignores the lane in its cursor.
-fn cursor_at(row: DeadLetterId) -> LetterId {
-    LetterId {
-        number: row.0,
-        ..START
-    }
-}
-
 /// Counts from a cursor on, and responds with the next cursor too.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Count(Job, LetterId);
@@ -203,7 +183,7 @@ impl AtLeader<DeadLetters> for Count {
     }
 }
 
-/// Counts a whole partition of a lane queue.
+/// Counts a whole partition of a lane queue. Only release 0.9 sends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CountV1(Arc<Selection>);
 
@@ -258,7 +238,7 @@ impl AtLeader<DeadLetters> for Step {
     }
 }
 
-/// A request for only the error group with this key. Needs feature level 8.
+/// A request for only the error group with this key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct InErrorGroup<R>(u64, R);
 
@@ -284,7 +264,7 @@ impl AtLeader<DeadLetters> for InErrorGroup<Step> {
     }
 }
 
-/// A [`Step`] on a lane queue.
+/// A [`Step`] on a lane queue. Only release 0.9 sends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StepV1(Arc<Selection>, Action, DeadLetterId, usize);
 
@@ -294,10 +274,14 @@ impl AtLeader<DeadLetters> for StepV1 {
 
     async fn run(self, owner: &DeadLetters, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(selection, action, first, rows_max) = self;
+        // A scan of a lane queue ignores the lane in its cursor.
         let step = Step {
             job: Job(selection, Arc::default()),
             action,
-            from: cursor_at(first),
+            from: LetterId {
+                number: first.0,
+                ..START
+            },
             rows_max,
         };
         Ok(step.run(owner, group).await?.map(|next| next.row()))

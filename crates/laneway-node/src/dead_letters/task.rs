@@ -10,7 +10,6 @@ use laneway_core::ids::QueueId;
 pub use laneway_core::messages::RedriveStatus as TaskStatus;
 use laneway_core::registry::tables::DEAD_LETTER_TASKS;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -142,14 +141,6 @@ impl DeadLetters {
             audience: options.audience,
             error_group: options.error_group,
         });
-        if !extension.is_default() {
-            let (level, action) = match (extension.error_group, source.kind) {
-                (Some(_), _) => (FeatureLevel::RELEASE_0_8, "errorGroup"),
-                (None, Kind::Lane) => (FeatureLevel::RELEASE_0_3, "onlyFailedGroup"),
-                (None, _) => (FeatureLevel::RELEASE_0_3, "a task on a message queue or realm"),
-            };
-            self.lanes.router.require_level(level, action).await?;
-        }
         let mut selection = Arc::new(Selection {
             queue: source.id,
             filter: new.filter,

@@ -12,7 +12,7 @@ const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks a node for the ids of all its master keys. A node before 0.7 has only one, and rejects the call.
+/// Asks a node for the ids of all its master keys.
 #[derive(Debug)]
 pub(crate) struct ListMasterKeys;
 unit_body!(ListMasterKeys);

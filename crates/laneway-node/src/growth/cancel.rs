@@ -6,7 +6,6 @@
 
 use laneway_core::ids::PartitionId;
 use laneway_core::slots;
-use laneway_raft::FeatureLevel;
 use laneway_replica::catalog::GROWTH_TABLE;
 use laneway_storage::codec;
 
@@ -15,8 +14,7 @@ use crate::api::RequestError;
 use crate::cluster::operation::{Operation, OperationId};
 use crate::registry::{Table, Write, tables};
 
-/// Holds under key 0 the partition count that the splits sent so far lead to. Absent until the first growth
-/// at feature level 3.
+/// Holds under key 0 the partition count that the splits sent so far lead to.
 const SENT_TABLE: Table = tables::SPLITS_SENT;
 
 impl Growth {
@@ -66,8 +64,7 @@ impl Growth {
         }
     }
 
-    /// Call before a growth starts. Without a record, any next split may have been sent by a node of release
-    /// 0.2.
+    /// Call before a growth starts. Without a record, the next split must be taken as sent.
     pub(super) async fn prepare_cancellation(&self, now: slots::Growth) -> Result<(), RequestError> {
         if now.is_running() || self.sent().is_some() {
             return Ok(());
@@ -82,9 +79,6 @@ impl Growth {
         revision: u64,
         growth: slots::Growth,
     ) -> Result<Option<u64>, RequestError> {
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            return Ok(Some(revision));
-        }
         // A split that is tried again needs no further writes, unless they were interrupted or the target has
         // changed.
         let is_recorded = self.sent() > Some(growth.count);
@@ -107,10 +101,10 @@ impl Growth {
 
     /// Only ever raises the record, because a former coordinator may get here late.
     async fn record_sent(&self, count: u16) -> Result<(), RequestError> {
-        while self.router.feature_level() >= FeatureLevel::RELEASE_0_3 {
+        loop {
             let revision = self.registry.get(SENT_TABLE, 0).map_or(0, |entry| entry.revision);
             if self.sent() >= Some(count) {
-                break;
+                return Ok(());
             }
             let write = Write {
                 table: SENT_TABLE,
@@ -123,7 +117,6 @@ impl Growth {
                 self.registry.sync(SENT_TABLE).await?;
             }
         }
-        Ok(())
     }
 }
 

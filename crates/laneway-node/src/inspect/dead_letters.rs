@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, try_join};
-use laneway_raft::FeatureLevel;
 
 use super::{Inspector, Kind, Member, Scope};
+use crate::api::DeadLetterRef;
 use crate::api::triage::{Action, ErrorGroup, Filter, Letter, LetterId, SortKey};
-use crate::api::{DeadLetterRef, RequestError};
 use crate::dead_letters::search::{GroupByPattern, Matches, Search, SearchLetters};
 use crate::dead_letters::task::{Source, Task};
 use crate::dead_letters::{START, messages};
-use crate::messages::jobs::errors::failed;
+use crate::lanes::dead_letters::Audience;
 use crate::messages::{Error, ErrorCode, WallTime};
 use crate::routing::join::try_join_all;
 
@@ -79,31 +78,8 @@ fn not_found() -> Error {
 }
 
 impl Inspector {
-    /// Groups the matching dead letters by queue, origin and error.
+    /// Groups the matching dead letters by queue, origin and error, or the error's pattern.
     pub fn error_groups<'a>(
-        &'a self,
-        scope: Scope<'a>,
-        filter: Filter,
-    ) -> BoxFuture<'a, Result<GroupedLetters, Error>> {
-        self.group_letters(scope, filter, false)
-    }
-
-    /// Like [`Self::error_groups`], by the errors' patterns. Unlike [`Error`], its error can say that the
-    /// feature level is too low.
-    pub fn pattern_groups<'a>(
-        &'a self,
-        scope: Scope<'a>,
-        filter: Filter,
-    ) -> BoxFuture<'a, Result<GroupedLetters, RequestError>> {
-        Box::pin(async move {
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_8, "grouping by pattern")
-                .await?;
-            self.group_letters(scope, filter, true).await.map_err(failed)
-        })
-    }
-
-    fn group_letters<'a>(
         &'a self,
         scope: Scope<'a>,
         filter: Filter,
@@ -325,7 +301,7 @@ impl Inspector {
     /// Resolves dead letters of one lane in the given order, and returns how many still existed.
     async fn resolve_lane(&self, queue: &Member, ids: &[LetterId], action: Action) -> Result<u64, Error> {
         if queue.kind == Kind::Lane {
-            let audience = self.lanes.default_audience().await?;
+            let audience = Audience::FailedGroup;
             let mut resolved = 0;
             for row in ids.iter().map(|id| DeadLetterRef::Row(id.row())) {
                 resolved += match action {

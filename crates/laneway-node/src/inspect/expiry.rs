@@ -59,7 +59,7 @@ impl RetentionSubject {
     }
 }
 
-/// Asks a node for its notes. Needs feature level 7.
+/// Asks a node for its notes.
 #[derive(Debug)]
 pub(crate) struct ReadRetention;
 unit_body!(ReadRetention, ENCODED_UNIT);
@@ -83,7 +83,7 @@ impl Inspector {
         Box::pin(async move { self.name_all(&self.collect_notes().await) })
     }
 
-    /// Covers this node and, from feature level 7, the peers that respond in time.
+    /// Covers this node and the peers that respond in time.
     async fn collect_notes(&self) -> Notes {
         let mut all = self.own_notes();
         for (queue, note) in self.ask_peers(&ReadRetention).await.received().flatten() {

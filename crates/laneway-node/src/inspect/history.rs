@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::QueueId;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
@@ -84,7 +83,7 @@ impl Sample {
             .collect();
         self.truncated = queues.len() > QUEUES_MAX;
         queues.sort_by_key(|(_, Figures { depth, unsettled })| {
-            let is_stuck = unsettled.is_some_and(|unsettled| unsettled.stuck_lanes > 0);
+            let is_stuck = unsettled.stuck_lanes > 0;
             Reverse((is_stuck, depth.backlog + depth.in_flight + depth.dead_letters))
         });
         queues.truncate(QUEUES_MAX);
@@ -255,7 +254,6 @@ impl Inspector {
             sleep(BACKFILL_INTERVAL).await;
             for peer in self.router.responding_peers() {
                 if waiting.contains(&peer)
-                    && self.router.feature_level() >= FeatureLevel::RELEASE_0_3
                     && let Some(response) = self.read_history(peer, Some(WallTime(0))).await
                 {
                     self.history().prepend(response.samples);
@@ -271,7 +269,8 @@ impl Inspector {
         let mut rates = Timeline::default();
         loop {
             sleep(CHECK_INTERVAL).await;
-            if self.router.feature_level() < FeatureLevel::RELEASE_0_3 || !self.is_sample_due(1) {
+            // With an empty catalog, the sample would show no queues.
+            if !self.is_sample_due(1) || self.router.require_catalog().await.is_err() {
                 continue;
             }
             let lowest_peer = self.router.responding_peers().into_iter().min();

@@ -12,7 +12,6 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::{MessageId, Offset, QueueId};
 use laneway_core::messages::Position;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::api::triage::LetterId;
@@ -53,9 +52,6 @@ impl Inspector {
         id: MessageId,
     ) -> BoxFuture<'a, Result<Option<FoundMessage>, RequestError>> {
         Box::pin(async move {
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_4, "finding a message by its id")
-                .await?;
             let mut queues = self.queues_with_heads(Scope { name: None, ..scope }).await?;
             if let Some(name) = scope.name {
                 queues = with_dead_letter_queues(queues, name)?;
@@ -99,7 +95,7 @@ impl Inspector {
     ) -> BoxFuture<'a, Result<Option<MessageId>, RequestError>> {
         Box::pin(async move {
             // The broker's own ids have version 7, and a missing one of those must not cause a scan.
-            if (id.0 >> 76) & 0xf == 7 || self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+            if (id.0 >> 76) & 0xf == 7 {
                 return Ok(None);
             }
             let mut queues = self.queues_with_heads(Scope { name: None, ..scope }).await?;

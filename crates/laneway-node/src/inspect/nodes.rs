@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Inspector;
 use crate::process;
-use crate::routing::memory::FullMemory;
 use crate::routing::{AtNode, Connection, Responses, unit_body};
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -31,17 +30,6 @@ impl Inspector {
             let mut nodes = vec![self.usage()];
             nodes.extend(self.ask_peers(&ReadUsage).await.received());
             nodes.sort_by_key(|usage| usage.node);
-            nodes
-        })
-    }
-
-    /// Those of [`Self::nodes`] whose memory for stored state is full. Below feature level 5, it knows only
-    /// of this node.
-    pub fn full_nodes(&self) -> BoxFuture<'_, Vec<FullMemory>> {
-        Box::pin(async move {
-            let mut nodes = Vec::from_iter(self.router.full_memory());
-            nodes.extend(self.ask_peers(&ReadFullMemory).await.received().flatten());
-            nodes.sort_by_key(|full| full.node);
             nodes
         })
     }
@@ -79,20 +67,5 @@ impl AtNode for ReadUsage {
 
     async fn run(self, inspector: &Inspector, _: u16) -> Result<NodeUsage, String> {
         Ok(inspector.usage())
-    }
-}
-
-/// Asks a node whether its memory for stored state is full.
-#[derive(Debug)]
-pub(crate) struct ReadFullMemory;
-unit_body!(ReadFullMemory);
-
-impl AtNode for ReadFullMemory {
-    const CONNECTION: Connection = Connection::Control;
-    type Host = Inspector;
-    type Answer = Option<FullMemory>;
-
-    async fn run(self, inspector: &Inspector, _: u16) -> Result<Self::Answer, String> {
-        Ok(inspector.router.full_memory())
     }
 }

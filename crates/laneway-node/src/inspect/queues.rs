@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use laneway_core::internal::controls::Setting;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::timeline::{Counter, Depth, Point, Readings};
 use super::{Inspector, Kind, Member, Scope};
@@ -47,20 +47,20 @@ pub struct QueueSummary {
 }
 
 /// What is measured of one queue or of several.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Figures {
     pub depth: Depth,
-    /// `None` below feature level 3.
-    pub unsettled: Option<Unsettled>,
+    /// Nodes exchange it as an `Option`.
+    #[serde(serialize_with = "as_some", deserialize_with = "from_option")]
+    pub unsettled: Unsettled,
 }
 
-impl Default for Figures {
-    fn default() -> Self {
-        Self {
-            depth: Depth::default(),
-            unsettled: Some(Unsettled::default()),
-        }
-    }
+fn as_some<S: Serializer>(unsettled: &Unsettled, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_some(unsettled)
+}
+
+fn from_option<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Unsettled, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 impl Figures {
@@ -71,15 +71,12 @@ impl Figures {
     }
 
     pub(super) fn sum(all: impl IntoIterator<Item = Self>) -> Self {
-        let (mut depth, mut unsettled) = (Depth::default(), Some(Unsettled::default()));
+        let mut sum = Self::default();
         for figures in all {
-            depth.add(figures.depth);
-            match (&mut unsettled, figures.unsettled) {
-                (Some(sum), Some(share)) => sum.add(share),
-                _ => unsettled = None,
-            }
+            sum.depth.add(figures.depth);
+            sum.unsettled.add(figures.unsettled);
         }
-        Self { depth, unsettled }
+        sum
     }
 }
 
@@ -87,8 +84,7 @@ impl Figures {
 #[derive(Clone, Debug)]
 pub struct QueueReport {
     pub summary: QueueSummary,
-    /// `None` below feature level 3.
-    pub unsettled: Option<Unsettled>,
+    pub unsettled: Unsettled,
     /// Webhooks that are not paused and whose last attempt failed.
     pub failing_webhooks: u64,
 }
@@ -107,14 +103,13 @@ impl QueueReport {
 pub struct MessageQueueReport {
     pub queue: Arc<Queue>,
     pub counts: QueueCounts,
-    /// `None` below feature level 3.
-    pub unsettled: Option<Unsettled>,
+    pub unsettled: Unsettled,
     pub is_dead_letter_queue: bool,
 }
 
 type Overview<Q> = (Vec<Q>, Vec<Point>);
 
-type GroupReport = (GroupInfo, Option<Unsettled>);
+type GroupReport = (GroupInfo, Unsettled);
 
 impl Inspector {
     /// The queues in a scope, by name.
@@ -173,8 +168,7 @@ impl Inspector {
         Box::pin(self.lanes.groups_on(Some(queue), None, false))
     }
 
-    /// The consumer groups of one lane queue or of all. The unsettled figures are `None` below feature
-    /// level 3.
+    /// The consumer groups of one lane queue or of all.
     pub fn group_reports<'a>(
         &'a self,
         queue: Option<&'a str>,
@@ -222,11 +216,11 @@ impl Inspector {
                         dead_letter_queue: policy.map(|policy| policy.queue_name.clone()),
                         is_dead_letter_queue: member.is_dead_letter_queue && member.kind == Kind::Message,
                     },
-                    unsettled: Some(Unsettled::default()),
+                    unsettled: Unsettled::default(),
                     failing_webhooks: failing.get(&member.id).copied().unwrap_or(0),
                 });
-            let sum = Figures::sum([report.figures(), figures]);
-            (report.summary.depth, report.unsettled) = (sum.depth, sum.unsettled);
+            report.summary.depth.add(figures.depth);
+            report.unsettled.add(figures.unsettled);
         }
         Ok((reports.into_values().collect(), backlogs))
     }
@@ -248,16 +242,14 @@ impl Inspector {
             .filter(|member| member.kind == Kind::Lane)
             .collect();
         let (backlogs, unsettled) = match lane_queues[..] {
-            [] if !wants_backlogs => (Vec::new(), None),
+            [] if !wants_backlogs => (Vec::new(), BTreeMap::new()),
             [only] => Box::pin(self.lanes.backlogs(Some(only.id))).await?,
             _ => Box::pin(self.lanes.backlogs(None)).await?,
         };
         let figures = members.iter().map(|member| match member.kind {
             Kind::Lane => Figures {
                 depth: lane_depth(member.id, &backlogs),
-                unsettled: unsettled
-                    .as_ref()
-                    .map(|all| all.get(&member.id).copied().unwrap_or_default()),
+                unsettled: unsettled.get(&member.id).copied().unwrap_or_default(),
             },
             _ => message_figures(member, counted.next().unwrap_or_default()),
         });
@@ -296,7 +288,7 @@ fn lane_depth(queue: QueueId, backlogs: &Backlogs) -> Depth {
     depth
 }
 
-fn message_figures(member: &Member, (counts, unsettled): (QueueCounts, Option<Unsettled>)) -> Figures {
+fn message_figures(member: &Member, (counts, unsettled): (QueueCounts, Unsettled)) -> Figures {
     // No other queue reports these messages as its dead letters.
     let is_of_topic = (member.row.as_ref()).is_some_and(|row| row.get(Setting::FAILED_COPIES_OF).is_some());
     if is_of_topic || member.kind == Kind::Realm && member.is_dead_letter_queue {
@@ -305,7 +297,7 @@ fn message_figures(member: &Member, (counts, unsettled): (QueueCounts, Option<Un
                 dead_letters: counts.visible,
                 ..Depth::default()
             },
-            unsettled: unsettled.map(|_| Unsettled::default()),
+            unsettled: Unsettled::default(),
         };
     }
     let depth = Depth {

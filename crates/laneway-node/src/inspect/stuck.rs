@@ -11,7 +11,6 @@ pub use parked::ParkedGroups;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::QueueId;
-use laneway_raft::FeatureLevel;
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -31,9 +30,6 @@ impl Inspector {
         &self,
         scope: Scope<'_>,
     ) -> Result<BTreeMap<QueueId, Member>, RequestError> {
-        self.router
-            .require_level(FeatureLevel::RELEASE_0_3, "listing or freeing stuck lanes")
-            .await?;
         let members = self.members(scope).await;
         let members = members.map_err(|error| match error.code.class() {
             ErrorClass::Overloaded => RequestError::of(ErrorClass::Overloaded, ErrorCode::Overloaded, error),

@@ -29,7 +29,7 @@ pub struct LateWorkflow {
     remembered_until: WallTime,
 }
 
-/// Asks a node for its [`LateWorkflow`]s. Needs feature level 8.
+/// Asks a node for its [`LateWorkflow`]s.
 #[derive(Debug)]
 pub(crate) struct ReadLateWorkflows;
 unit_body!(ReadLateWorkflows, ENCODED_UNIT);
@@ -71,8 +71,8 @@ fn keep_nearest(all: &mut Vec<LateWorkflow>, now: WallTime) {
 }
 
 impl Inspector {
-    /// Covers this node and, from feature level 8, the peers that respond in time. It is empty for a caller
-    /// who may not list every workflow of the project.
+    /// Covers this node and the peers that respond in time. It is empty for a caller who may not list every
+    /// workflow of the project.
     pub fn late_workflows<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, Vec<LateWorkflow>> {
         Box::pin(async move {
             if caller.has_patterns() || caller.check(Permission::Peek).is_err() {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
-use laneway_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 use super::retention::LargeHistory;
@@ -26,12 +25,12 @@ pub struct Warnings {
     pub large_histories: Vec<LargeHistory>,
 }
 
-/// Asks a node for its [`NodeWarnings`]. Needs feature level 6.
+/// Asks a node for its [`NodeWarnings`].
 #[derive(Debug)]
 pub(crate) struct ReadWarnings;
 unit_body!(ReadWarnings, ENCODED_UNIT);
 
-/// Asks a node for the queues that fill it. Needs feature level 7.
+/// Asks a node for the queues that fill it.
 #[derive(Debug)]
 pub(crate) struct ReadFullQueues;
 unit_body!(ReadFullQueues, ENCODED_UNIT);
@@ -45,14 +44,10 @@ pub(crate) struct NodeWarnings {
 }
 
 impl Inspector {
-    /// Covers this node and the peers that respond in time. Below feature level 6, peers report only a full
-    /// memory.
+    /// Covers this node and the peers that respond in time.
     pub fn warnings<'a>(&'a self, project: &'a str) -> BoxFuture<'a, Warnings> {
         Box::pin(async move {
             let mut all = self.collect_warnings().await;
-            if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
-                all.full = self.full_nodes().await;
-            }
             all.full.sort_by_key(|full| full.node);
             Warnings {
                 full_queues: self.names_in_project(self.full_queues(&all.full).await, project),

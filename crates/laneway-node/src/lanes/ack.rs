@@ -12,7 +12,6 @@ use laneway_core::command::{
 };
 use laneway_core::ids::{LaneId, LeaseId, PartitionId};
 use laneway_core::reply::{Acked, AckedItem, Extended, Refusal, Reply};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, PartitionHandle};
 use laneway_replica::position::{At, note};
@@ -29,7 +28,6 @@ use crate::api::{
     AckItem, AckOutcome, AckReply, AckRequest, ErrorClass, ErrorCode, ExtendReply, RequestError, RequestId,
 };
 use crate::hash::content_hash;
-use crate::routing::features::feature_level;
 use crate::routing::{
     AtLeader, RetryDeadline, Route, RouteError, RouteTable, advises_retry, refused, unexpected,
 };
@@ -135,10 +133,7 @@ impl Lanes {
             }
             note(position);
             return match answer {
-                Reply::Acked(mut acked) if acked.items.len() == target.indexes.len() => {
-                    if target.lease.is_none() && !acked.lease_released {
-                        reject_ignored_failures(&items, &mut acked);
-                    }
+                Reply::Acked(acked) if acked.items.len() == target.indexes.len() => {
                     let completes = items.iter().all(|item| item.status == AckStatus::Completed);
                     let conflated = conflated.filter(|_| acked.lease_released && completes);
                     Ok(Applied { acked, conflated })
@@ -345,8 +340,7 @@ impl AtLeader for AckTarget {
         // Until a new leader is serving, it may not know messages that the previous leader delivered.
         partition.until_serving().await?;
         let (lane, lease) = (self.lane, self.lease);
-        let needs_v2 =
-            lease.is_none() && self.is_nack() && feature_level(replicas) >= FeatureLevel::RELEASE_0_3;
+        let needs_v2 = lease.is_none() && self.is_nack();
         let (ack, context, conflated) = self.resolve(replicas, partition).await?;
         let bytes = context.as_ref().map_or(0, NackContext::bytes);
         let command = match context {
@@ -366,15 +360,6 @@ impl AtLeader for AckTarget {
             stores.spans.remove(lease, lane);
         }
         Ok(reply.map(|reply| (reply, conflated)))
-    }
-}
-
-/// Below feature level 3, a lane without a lease ignores failures and reports them as done.
-fn reject_ignored_failures(items: &[&AckItem], acked: &mut Acked) {
-    for (item, result) in items.iter().zip(&mut acked.items) {
-        if is_failure(item.status) && *result == AckedItem::Done {
-            *result = AckedItem::LeaseInvalid;
-        }
     }
 }
 

@@ -1,8 +1,8 @@
 //! A lane message's headers, and the id that a timer promised.
 //!
 //! The released types that carry a message cannot gain fields, so both travel in its producer's name, as
-//! `NUL ‖ id ‖ NUL ‖ headers ‖ NUL ‖ producer`. Writing that form needs feature level 3. Only this crate
-//! packs and unpacks it; the others use the methods that this file gives a message.
+//! `NUL ‖ id ‖ NUL ‖ headers ‖ NUL ‖ producer`. Only this crate packs and unpacks it; the others use the
+//! methods that this file gives a message.
 
 use std::sync::Arc;
 
@@ -82,9 +82,9 @@ impl PushItem {
     }
 
     /// `headers` is a JSON object.
-    pub fn set_headers(&mut self, headers: Option<&str>) {
+    pub fn set_headers(&mut self, headers: &str) {
         self.producer = Annotations {
-            headers,
+            headers: Some(headers),
             ..self.annotations()
         }
         .write();

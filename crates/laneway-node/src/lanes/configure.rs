@@ -6,14 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogReply, Patch};
 use laneway_core::registry::Write;
-use laneway_core::registry::tables::{FEATURE_LEVEL, RENEWED_MAX_WAITS};
+use laneway_core::registry::tables::RENEWED_MAX_WAITS;
 use laneway_core::settings::QueueRow;
-use laneway_raft::FeatureLevel;
 
 use super::Lanes;
 use crate::api::{ConfigureRequest, ErrorClass, ErrorCode, RequestError};
+use crate::migrate::inherited::is_max_wait_inert;
 use crate::registry::Registry;
-use crate::routing::features::inherited::is_max_wait_inert;
 use crate::routing::unexpected;
 
 impl Lanes {
@@ -63,21 +62,9 @@ impl Lanes {
     }
 }
 
-/// Records that the queue's `maxWaitTimeSeconds` has just been set. Below level 3 it stays inert.
+/// Records that the queue's `maxWaitTimeSeconds` has just been set, so that it does not count as inherited.
 async fn renew_max_wait(registry: &Registry, queue: &QueueRow) -> Result<(), RequestError> {
-    let router = &registry.router;
-    // What follows reads this node's replica of the catalog, which may lag behind the known level.
-    if router
-        .stored_level()
-        .is_none_or(|(level, _)| level < FeatureLevel::RELEASE_0_3)
-    {
-        // An error means that a member of a new cluster is missing, and so the level is below 3.
-        if router.has_level(FeatureLevel::RELEASE_0_3).await != Ok(true) {
-            return Ok(());
-        }
-        registry.sync(FEATURE_LEVEL).await?;
-    }
-    if !is_max_wait_inert(&router.replicas.catalog.machine(), queue) {
+    if !is_max_wait_inert(&registry.router.replicas.catalog.machine(), queue) {
         return Ok(());
     }
     let write = Write {

@@ -12,7 +12,6 @@ use futures_util::future::BoxFuture;
 use laneway_core::catalog::CatalogCommand;
 pub use laneway_core::controls::{Controls, ControlsPatch};
 use laneway_core::ids::QueueId;
-use laneway_raft::FeatureLevel;
 
 use super::Lanes;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -50,11 +49,6 @@ impl LaneControls {
     pub fn set_parks<'a>(&'a self, queue: &'a str, parks: bool) -> Response<'a, ()> {
         Box::pin(async move {
             let (router, queue) = (&self.lanes.router, self.resolve(queue).await?);
-            if parks {
-                router.require_level(FeatureLevel::RELEASE_0_3, "parking").await?;
-            } else if router.feature_level() < FeatureLevel::RELEASE_0_3 {
-                return Ok(());
-            }
             let command = CatalogCommand::SetParking(queue, parks);
             let (_, version) = router.propose_to_catalog(command).await?.noted();
             router.taken_everywhere(version).await

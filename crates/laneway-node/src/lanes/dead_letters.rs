@@ -12,7 +12,7 @@ use laneway_core::ids::{DeadLetterId, MessageId, PartitionId};
 use laneway_core::journal::Position;
 use laneway_core::reply::{DeadLetter, Refusal, Replayed, Reply};
 use laneway_core::time::WallTime;
-use laneway_raft::{FeatureLevel, read_blocking};
+use laneway_raft::read_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, PartitionHandle, Running};
 use laneway_replica::position::{At, note};
@@ -40,7 +40,6 @@ const NO_ROW: DeadLetterId = DeadLetterId(u64::MAX);
 pub enum Audience {
     #[default]
     AllGroups,
-    /// Needs feature level 3.
     FailedGroup,
 }
 
@@ -74,13 +73,6 @@ pub(crate) fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
 }
 
 impl Lanes {
-    /// Who receives a replay that does not say: the group that failed it, since the others have their own
-    /// outcome. Below feature level 3 a message cannot be addressed.
-    pub(crate) async fn default_audience(&self) -> Result<Audience, RequestError> {
-        let can_address = self.router.has_level(FeatureLevel::RELEASE_0_3).await?;
-        Ok(Audience::of(Some(can_address)))
-    }
-
     /// Moves a dead letter back to the tail of its lane, once, for all groups. `None`: there is no such row.
     pub(crate) async fn replay(
         &self,
@@ -101,21 +93,17 @@ impl Lanes {
     ) -> Result<Option<ReplayReply>, RequestError> {
         check_request_id(request_id.as_ref())?;
         self.replicas.check_disk()?;
-        if audience == Audience::FailedGroup {
-            if is_redirect(&to) {
-                let message = "onlyFailedGroup replays into the dead letter's own lane, so it excludes queue and partition";
-                return Err(RequestError::of(
-                    ErrorClass::Invalid,
-                    ErrorCode::BadRequest,
-                    message,
-                ));
-            }
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_3, "onlyFailedGroup")
-                .await?;
+        if audience == Audience::FailedGroup && is_redirect(&to) {
+            let message =
+                "onlyFailedGroup replays into the dead letter's own lane, so it excludes queue and partition";
+            return Err(RequestError::of(
+                ErrorClass::Invalid,
+                ErrorCode::BadRequest,
+                message,
+            ));
         }
         let to = Some(to).filter(|to| *to != Destination::default());
-        // A plain replay hashes as it did in 0.2, so its retry can span an upgrade.
+        // These hashes must not change, so that a retry can span an upgrade.
         let verb = match (&to, audience) {
             (None, Audience::AllGroups) => "replay".to_owned(),
             // Only a request with an id needs the hash, which copies the payload.

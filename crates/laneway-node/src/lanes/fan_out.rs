@@ -6,7 +6,6 @@
 
 use laneway_core::command::RequestKey;
 use laneway_core::ids::PartitionId;
-use laneway_raft::FeatureLevel;
 use laneway_replica::position::At;
 
 use super::Lanes;
@@ -34,19 +33,14 @@ impl Lanes {
         // The first key records a new request. The others can only find a retry, after the first was rejected
         // as reused.
         let table = self.router.slots();
-        let mut keys: Vec<_> = table
-            .lineage(partition)
-            .map(|origin| (key_of(origin), origin == partition))
-            .collect();
-        // Gateways of release 0.2 know only the plain hash.
-        let is_upgraded = self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
-        keys.insert(if is_upgraded { keys.len() } else { 0 }, (request.clone(), true));
-        let mut keys = keys.into_iter();
+        let origins: Vec<_> = table.lineage(partition).collect();
+        let mut origins = origins.into_iter();
         loop {
-            let (key, is_own) = keys.next().expect("the last key ends the loop");
-            match send(Some(key)).await {
-                Err(RouteError::Failed(error)) if error.is(ErrorCode::RequestIdReused) && keys.len() > 0 => {}
-                result => return result.map(|reply| is_own.then(|| reply.noted())),
+            let origin = origins.next().expect("the last key ends the loop");
+            match send(Some(key_of(origin))).await {
+                Err(RouteError::Failed(error))
+                    if error.is(ErrorCode::RequestIdReused) && origins.len() > 0 => {}
+                result => return result.map(|reply| (origin == partition).then(|| reply.noted())),
             }
         }
     }

@@ -15,7 +15,6 @@ use laneway_core::catalog::CatalogMachine;
 use laneway_core::ids::{QueueId, Slot};
 use laneway_core::internal::controls::Rate;
 use laneway_core::registry::{Entry, Table, Write, tables};
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -76,7 +75,7 @@ struct Row {
 }
 
 impl Row {
-    /// A burst follows the row, which needs feature level 4.
+    /// A burst follows the row.
     fn encode(&self) -> Vec<u8> {
         match self.rate.burst {
             Some(burst) => codec::encode(&(self, burst)),
@@ -126,16 +125,6 @@ impl LaneControls {
     /// Sets or removes a group's rate. The group need not exist.
     pub async fn set_rate(&self, queue: &str, group: &str, rate: Option<Rate>) -> Result<(), RequestError> {
         let (lanes, queue) = (&self.lanes, self.resolve(queue).await?);
-        if rate.is_some() {
-            let level = FeatureLevel::RELEASE_0_3;
-            lanes.router.require_level(level, "a group's rate").await?;
-        }
-        if rate.is_some_and(|rate| rate.burst.is_some()) {
-            lanes
-                .router
-                .require_level(FeatureLevel::RELEASE_0_4, "burst")
-                .await?;
-        }
         lanes.registry().sync(TABLE).await?;
         let old = Limit::read(&lanes.replicas.catalog.machine(), queue, group);
         if old.map(|old| old.rate) == rate {

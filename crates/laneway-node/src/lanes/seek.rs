@@ -9,7 +9,6 @@ use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::settings::{GroupRow, GroupStart};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
 use laneway_replica::position::At;
@@ -21,7 +20,6 @@ use super::names::check_request_id;
 use super::whole::error_if_all_failed;
 use crate::api::{ErrorClass, ErrorCode, QUEUE_MODE_GROUP, RequestError, SeekReply, SeekRequest, SeekTarget};
 use crate::hash::content_hash;
-use crate::routing::features::known_level;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, retry_message, unexpected};
 
 /// Seeks to a time take turns if their queue has more lanes than this in the partition.
@@ -227,13 +225,8 @@ impl AtLeader for SeekLanes {
         let seek = match at {
             None => Command::Seek(seek(SeekTo::Tail)),
             Some(at) => {
-                let level = known_level(replicas)?;
                 let starts = starts_at(partition, queue, lane, at, Unreadable::Refuse).await?;
-                if level >= FeatureLevel::RELEASE_0_7 {
-                    Command::SeekV2(seek(SeekTo::Offsets(Vec::new())), starts)
-                } else {
-                    Command::Seek(seek(SeekTo::Offsets(starts.iter().collect())))
-                }
+                Command::SeekV2(seek(SeekTo::Offsets(Vec::new())), starts)
             }
         };
         let mut retry = RetryDeadline::new(&replicas.limits);

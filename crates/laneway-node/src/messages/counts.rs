@@ -5,7 +5,6 @@ use std::sync::Arc;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::messages::{Age, Position};
 use laneway_core::partition::{MessageTables, MessageView};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_storage::payload::PayloadStore;
 use serde::{Deserialize, Serialize};
@@ -31,17 +30,13 @@ impl Messages {
         Ok(sum(queues.len(), shares))
     }
 
-    /// [`Self::counts`] with each queue's unsettled figures, which are `None` below feature level 3.
+    /// [`Self::counts`] with each queue's unsettled figures.
     pub(crate) async fn counts_with_unsettled(
         &self,
         queues: &[Arc<Queue>],
-    ) -> Result<Vec<(QueueCounts, Option<Unsettled>)>, Error> {
+    ) -> Result<Vec<(QueueCounts, Unsettled)>, Error> {
         if queues.is_empty() {
             return Ok(Vec::new());
-        }
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            let counts = self.counts(queues).await?;
-            return Ok(counts.into_iter().map(|counts| (counts, None)).collect());
         }
         let (mut counts, mut unsettled) = (Vec::new(), vec![Unsettled::default(); queues.len()]);
         for (counted, shares) in Box::pin(self.router.ask_all(CountUnsettled(ids(queues)))).await? {
@@ -51,7 +46,7 @@ impl Messages {
             }
         }
         let counts = sum(queues.len(), counts).into_iter();
-        Ok(counts.zip(unsettled.into_iter().map(Some)).collect())
+        Ok(counts.zip(unsettled).collect())
     }
 
     /// The cluster-wide counts of the queues of every project.
@@ -110,7 +105,7 @@ impl AtLeader for Count {
     }
 }
 
-/// [`Count`] with the [`Unsettled`] figures of the queues. Needs feature level 3.
+/// [`Count`] with the [`Unsettled`] figures of the queues.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CountUnsettled(Vec<QueueId>);
 

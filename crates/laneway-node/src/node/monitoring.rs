@@ -36,8 +36,7 @@ impl Node {
         Box::pin(self.inner.lanes.queue_gauges(false))
     }
 
-    /// Like [`Self::queue`], with at most `limit` lanes, from the id `from` on. Below feature level 6 it
-    /// ignores both.
+    /// Like [`Self::queue`], with at most `limit` lanes, from the id `from` on.
     pub fn queue_page<'a>(
         &'a self,
         name: &'a str,
@@ -47,7 +46,7 @@ impl Node {
         Box::pin(self.inner.lanes.queue_page(name, from, limit))
     }
 
-    /// The quotas of every project. Lanes and bytes may be a minute old. Empty below feature level 3.
+    /// The quotas of every project. Lanes and bytes may be a minute old.
     pub fn quota_usage(&self) -> BoxFuture<'_, Result<Vec<QuotaUsage>, RequestError>> {
         Box::pin(self.inner.access.quotas.usage())
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use laneway_raft::FeatureLevel;
 
 use super::Node;
 use crate::api::RequestError;
@@ -31,11 +30,6 @@ impl Node {
     pub fn cancel_operation(&self, id: OperationId) -> BoxFuture<'_, Result<Operation, RequestError>> {
         Box::pin(async move {
             let inner = &self.inner;
-            let action = "cancelling an operation";
-            inner
-                .router
-                .require_level(FeatureLevel::RELEASE_0_3, action)
-                .await?;
             let operation = match id {
                 OperationId::Grow => inner.growth.cancel().await?,
                 OperationId::Backup(_) => {

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use laneway_core::registry::{Table, Write, tables};
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
@@ -23,7 +22,7 @@ use crate::api::RequestError;
 /// Its name in the API.
 pub(crate) const SCHEDULE_RUNS: &str = "scheduleRunsPerMinute";
 
-/// One [`Row`] per project that has this quota, under the hash of its name. Needs feature level 4.
+/// One [`Row`] per project that has this quota, under the hash of its name.
 pub(super) const TABLE: Table = tables::SCHEDULE_QUOTAS;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -69,9 +68,6 @@ impl Quotas {
         project: &str,
         limit: Option<u64>,
     ) -> Result<(), RequestError> {
-        self.router
-            .require_level(FeatureLevel::RELEASE_0_4, "a quota on schedule runs")
-            .await?;
         let row = limit.map(|limit| Row {
             project: project.to_owned(),
             limit,

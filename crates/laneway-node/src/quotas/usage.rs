@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -41,9 +40,6 @@ pub(super) struct Measured {
 impl Quotas {
     /// Covers the projects that have queues or limits. Stored bytes are measured only where they are limited.
     pub(crate) async fn usage(&self) -> Result<Vec<QuotaUsage>, RequestError> {
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            return Ok(Vec::new());
-        }
         let request = self.usage_request();
         let totals = self.totals(&request).await?;
         let mut all = Vec::new();
@@ -130,7 +126,7 @@ impl Quotas {
     }
 }
 
-/// Measures several projects in one call. Needs feature level 3.
+/// Measures several projects in one call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MeasureProjects(Vec<Measure>);
 

@@ -10,7 +10,6 @@ use futures_util::future::BoxFuture;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::journal::Position;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::caller::{WhoseOutcome, outcome_unknown};
 use laneway_replica::catalog::CatalogHandle;
@@ -172,9 +171,7 @@ impl Router {
             if progress.version >= version {
                 version = version.min(progress.due);
             }
-            if (progress.is_due_assumed || version > progress.due)
-                && self.feature_level() >= FeatureLevel::RELEASE_0_6
-            {
+            if progress.is_due_assumed || version > progress.due {
                 // The loop below names a partition that fails.
                 drop(
                     self.catch_up(self.partition_ids().collect(), version, Some(first))

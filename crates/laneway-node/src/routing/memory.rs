@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use laneway_core::catalog::{CatalogCommand, GroupCommand};
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::{Growth, QUEUE_POINTER_BYTES, RowKind};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::memory::policy::Level;
 use laneway_replica::partition::Running;
@@ -79,23 +78,11 @@ impl Router {
 
     /// A follower cannot reject an entry, so its leaders must stop adding them.
     async fn stop_leaders(&self) {
-        let (level, node) = (self.feature_level(), self.local.identity().node);
-        if level < FeatureLevel::RELEASE_0_4 {
-            return;
-        }
-        let is_overfull = self.memory.is_overfull() && level >= FeatureLevel::RELEASE_0_5;
-        let excess_percent = self.memory.fullness(None).excess_percent;
-        let report = |group| async move {
-            let now = Instant::now();
-            if level >= FeatureLevel::RELEASE_0_7 {
-                self.at_group_by(now, group, ReplicaExcess { node, excess_percent })
-                    .await
-            } else if is_overfull {
-                self.at_group_by(now, group, ReplicaOverfull { node }).await
-            } else {
-                self.at_group_by(now, group, ReplicaFull { node }).await
-            }
+        let request = ReplicaExcess {
+            node: self.local.identity().node,
+            excess_percent: self.memory.fullness(None).excess_percent,
         };
+        let report = |group| self.at_group_by(Instant::now(), group, request.clone());
         let partitions = self.replicas.partitions().into_iter();
         let groups = partitions
             .map(|partition| partition.id)
@@ -160,39 +147,8 @@ pub struct FullMemory {
     pub kinds: Vec<(String, u64)>,
 }
 
-/// Tells a group's leader that its replica on `node` has no memory for more state. Needs feature level 4.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReplicaFull {
-    node: u16,
-}
-
-impl AtLeader for ReplicaFull {
-    const WRITES: bool = false;
-    type Answer = ();
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
-        replicas.note_full_replica(group, self.node, 0);
-        Ok(())
-    }
-}
-
-/// Like [`ReplicaFull`], from a node that has also used up its reserves. Needs feature level 5.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReplicaOverfull {
-    node: u16,
-}
-
-impl AtLeader for ReplicaOverfull {
-    const WRITES: bool = false;
-    type Answer = ();
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<(), RequestError> {
-        replicas.note_full_replica(group, self.node, 100);
-        Ok(())
-    }
-}
-
-/// Like [`ReplicaFull`], with the part of its reserve that the node has used. Needs feature level 7.
+/// Tells a group's leader that its replica on `node` has no memory for more state, and how much of its
+/// reserve it has used.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaExcess {
     node: u16,

@@ -32,7 +32,7 @@ pub struct Definition {
     pub unique_key: Option<String>,
     pub missed: Missed,
     pub paused: bool,
-    /// Makes each run a job, with its `keep` in seconds. Needs feature level 5, and is stored after the rest.
+    /// Makes each run a job, with its `keep` in seconds. It is stored after the rest.
     #[serde(skip)]
     pub job: Option<(u32, JobRetry)>,
 }

@@ -125,7 +125,6 @@ impl<'a> StateStore<'a> {
     ) -> Response<'a, Listing<Found>> {
         let (router, after) = (&self.0.lanes.router, after.map(str::to_owned));
         Box::pin(async move {
-            self.require("listing keys or timers").await?;
             let lane = prefix.lane();
             let sources = if lane.is_some() {
                 1
@@ -194,7 +193,6 @@ impl<'a> StateStore<'a> {
 
     fn list_scopes(self, request: ListScopes) -> Response<'a, Listing<Scope>> {
         Box::pin(async move {
-            self.require("listing keys or timers").await?;
             let (limit, _memory) = (request.limit, budget::reserve_for_listing().await?);
             let pages = self.0.lanes.router.ask_all(request).await?;
             Ok(Listing::merge(pages, limit, |sum, part| {
@@ -208,14 +206,8 @@ impl<'a> StateStore<'a> {
         Box::pin(async move { Ok(StateSummary::total(&self.partition_summaries().await?)) })
     }
 
-    /// Empty below feature level 3, where there is no state.
     pub fn partition_summaries(self) -> Response<'a, Vec<StateSummary>> {
-        Box::pin(async move {
-            if self.0.lanes.router.feature_level() < laneway_raft::FeatureLevel::RELEASE_0_3 {
-                return Ok(Vec::new());
-            }
-            self.0.lanes.router.ask_all(CountState).await
-        })
+        Box::pin(self.0.lanes.router.ask_all(CountState))
     }
 
     /// How many timers this process has fired, and how many attempts it has postponed.

@@ -105,7 +105,6 @@ impl<'a> StateStore<'a> {
         reset: bool,
         may_change: impl Fn(&Query) -> Result<(), E>,
     ) -> Result<Registration, E> {
-        self.require("registering a stream").await?;
         let key = Query::id_of(&query.name);
         let registration = loop {
             let entry = self.entry(key).await?;
@@ -145,7 +144,6 @@ impl<'a> StateStore<'a> {
     /// Deletes a query with its state. Returns whether it was registered. Repeat it after an error.
     pub fn delete_query(self, name: &'a str) -> Response<'a, bool> {
         Box::pin(async move {
-            self.require("deleting a stream").await?;
             let (key, mut existed) = (Query::id_of(name), false);
             loop {
                 // Read first, so that a query that is registered again meanwhile has a later generation.

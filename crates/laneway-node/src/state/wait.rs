@@ -12,7 +12,6 @@ use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::PartitionId;
 use laneway_core::internal::state::{Action, Key, Kind, Operation, StateReply};
 use laneway_core::reply::Reply;
-use laneway_raft::FeatureLevel;
 use laneway_replica::partition::ends::key_id;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -91,10 +90,6 @@ impl<'a> StateStore<'a> {
     ) -> Response<'a, ChangedKeys> {
         Box::pin(async move {
             let lanes = &self.0.lanes;
-            lanes
-                .router
-                .require_level(FeatureLevel::RELEASE_0_6, "waiting for keys")
-                .await?;
             let weight = |known: &KnownKey| WATCH_BYTES + 2 * known.key.as_str().len();
             let bytes: usize = keys.iter().map(weight).sum();
             let _memory = lanes
@@ -200,7 +195,7 @@ impl State {
     }
 }
 
-/// Reads those of one partition's keys that have changed. Needs feature level 6.
+/// Reads those of one partition's keys that have changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadChanged {
     keys: Vec<KnownKey>,

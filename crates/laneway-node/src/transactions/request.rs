@@ -24,7 +24,7 @@ pub struct StateRequest {
     pub moves: Vec<(CursorMove, Option<Arc<str>>)>,
     /// The groups of moves, each with its start if it is new. They are registered once the request is valid.
     pub groups: Vec<(QueueRow, String, GroupStart)>,
-    /// Acks and sends of message queues. They need feature level 4.
+    /// Acks and sends of message queues.
     pub messages: Vec<MessageOp>,
     /// How many bytes of [`Fetch::IfRoom`] values each partition reads.
     pub room: u64,

@@ -16,7 +16,7 @@ const RANDOM_BITS: u32 = 112;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks a gateway whether it is running a transaction. Needs feature level 5.
+/// Asks a gateway whether it is running a transaction.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct IsRunning(BundleId);
 

@@ -55,7 +55,7 @@ pub(crate) struct StateTransact {
     pub(super) messages: Vec<MessagePart>,
 }
 
-/// A [`StateTransact`] and its `messages`. Needs feature level 4.
+/// A [`StateTransact`] and its `messages`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MessageTransact(pub(super) StateTransact, pub(super) Vec<MessagePart>);
 

@@ -1,14 +1,13 @@
 //! Forwards readiness and the ends of jobs to subscribed gateways that have no replica of the partition.
 //!
 //! Delivery is best effort. Every renewal of a subscription returns the current state, which repairs a lost
-//! update. From feature level 9 on, message queues use [`Turns`] instead of subscriptions.
+//! update. Message queues use [`Turns`] instead of subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId, Slot};
-use laneway_raft::FeatureLevel;
 use laneway_replica::ready::{Consumer, FEW, ReadyKey, ReadySink};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -132,8 +131,8 @@ impl ReadySink for Feed {
             self.publish_as_follower((key.queue, partition), count);
         } else {
             self.board.publish(partition, key, count);
+            self.tell_subscribers(partition, key, count);
         }
-        self.tell_subscribers(partition, key, count);
     }
 
     fn publish_as_leader(&self, partition: PartitionId, key: &ReadyKey, count: usize, has_retry: bool) {
@@ -148,7 +147,6 @@ impl ReadySink for Feed {
             self.board.publish_messages(place, count)
         };
         self.turns.lock().offer(place, count, polls);
-        self.tell_subscribers(partition, key, count);
     }
 
     fn wake_early(&self, partition: PartitionId, key: &ReadyKey) {
@@ -256,7 +254,7 @@ impl AtLeader<Waiters> for Subscribe {
     }
 }
 
-/// Asks to be told when a job or workflow ends. Returns whether there was room. Needs feature level 6.
+/// Asks to be told when a job or workflow ends. Returns whether there was room.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SubscribeEnd {
     node: u16,
@@ -289,9 +287,6 @@ impl Waiters {
         let route = self.router.slots().route(slot);
         if self.replicas.partition(route.partition()).is_some() {
             return true;
-        }
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
-            return false;
         }
         let node = self.router.local.identity().node;
         let call = self

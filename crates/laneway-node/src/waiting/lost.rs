@@ -15,7 +15,6 @@ use laneway_core::command::{Command, ReleaseClaim};
 use laneway_core::ids::{LeaseId, PartitionId, QueueId};
 use laneway_core::messages::{BATCH_MESSAGES_MAX, MessageCommand, Operation, Settle, SettleAction};
 use laneway_core::partition::PartitionMachine;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
 use parking_lot::Mutex;
@@ -137,9 +136,6 @@ impl Waiters {
     }
 
     fn release(self: &Arc<Self>, queue: QueueId, leases: Leases) {
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
-            return;
-        }
         let mut queues = self.lost.0.lock();
         if !queues.contains_key(&queue) {
             if queues.len() == QUEUES_MAX {
@@ -206,7 +202,7 @@ impl Waiters {
     }
 }
 
-/// Asks a node to send a [`ReleaseLost`] to every partition. Needs feature level 6.
+/// Asks a node to send a [`ReleaseLost`] to every partition.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RelayLost(ReleaseLost);
 
@@ -218,7 +214,7 @@ async fn search_queue(waiters: Weak<Waiters>, queue: QueueId) {
     }
 }
 
-/// Releases what a queue of either kind has under these leases, which uses no attempt. Needs feature level 6.
+/// Releases what a queue of either kind has under these leases, which uses no attempt.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReleaseLost {
     queue: QueueId,

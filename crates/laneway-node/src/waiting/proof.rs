@@ -30,7 +30,7 @@ pub(super) struct Proof {
     pub(super) findings: BTreeMap<Route, Finding>,
 }
 
-/// A linearizable [`super::Probe`] that also says how long its report is valid. Needs feature level 6.
+/// A linearizable [`super::Probe`] that also says how long its report is valid.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Prove(pub(super) Vec<Query>);
 
@@ -42,7 +42,7 @@ pub(crate) struct Finding {
 }
 
 /// A [`Prove`] of what `node` watches at the leader, and of further queries. The response is `None` if the
-/// leader does not have that version of the watch. Needs feature level 9.
+/// leader does not have that version of the watch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ProveWatched {
     pub(super) node: u16,

@@ -1,4 +1,4 @@
-//! What nodes send each other for watches and turns. Needs feature level 9.
+//! What nodes send each other for watches and turns.
 
 use std::time::Duration;
 

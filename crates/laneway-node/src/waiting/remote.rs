@@ -100,9 +100,8 @@ impl Waiters {
                     queries.extend(recent.since(sequence));
                     sequence = recent.sequence;
                 }
-                if self.uses_watches() {
-                    queries.retain(|query| query.0 != Consumer::Messages);
-                }
+                // Message queues use watches instead.
+                queries.retain(|query| query.0 != Consumer::Messages);
                 queries.sort_unstable();
                 queries.dedup();
                 let requests = self.by_route(&std::mem::take(&mut queries), |id| {

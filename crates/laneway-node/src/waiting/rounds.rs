@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, Slot};
-use laneway_raft::FeatureLevel;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -34,16 +33,13 @@ impl Waiters {
             let started = Instant::now();
             next_round = started + PERIOD;
             let queries = self.watched();
-            let proves = self.router.feature_level() >= FeatureLevel::RELEASE_0_6;
-            let findings = self.probe(self.by_route(&queries, |_| true), proves).await;
+            let findings = self.probe(self.by_route(&queries, |_| true), true).await;
             let mut behind = leader_indexes(&findings);
-            *self.proof.lock() = proves.then(|| {
-                Arc::new(Proof {
-                    started,
-                    queries,
-                    findings,
-                })
-            });
+            *self.proof.lock() = Some(Arc::new(Proof {
+                started,
+                queries,
+                findings,
+            }));
             while !behind.is_empty() && Instant::now() + LAG_MAX < next_round {
                 sleep(LAG_MAX).await;
                 let lags = |id| behind.get(&id).is_some_and(|index| self.is_behind(id, *index));

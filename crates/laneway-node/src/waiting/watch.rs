@@ -1,4 +1,4 @@
-//! Keeps every other node informed of what this gateway's requests wait for. Needs feature level 9.
+//! Keeps every other node informed of what this gateway's requests wait for.
 //!
 //! A watch is for a node, not for a partition, so it outlasts elections. Each renewal sends only the changes,
 //! and returns the leader's current state, which repairs a lost notice.
@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::Flag;
-use laneway_raft::FeatureLevel;
 use laneway_replica::ready::Consumer;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -146,10 +145,6 @@ impl Watch {
 }
 
 impl Waiters {
-    pub(super) fn uses_watches(&self) -> bool {
-        self.router.peers.is_some() && self.router.feature_level() >= FeatureLevel::RELEASE_0_9
-    }
-
     /// A node whose workers miss jobs offers no polls, so that the others hear of each message too.
     pub(super) fn demand(&self, queue: QueueId, polls: usize) -> Demand {
         let Some(row) = self.replicas.catalog.machine().messages().queue(queue).cloned() else {
@@ -182,7 +177,7 @@ impl Waiters {
     /// Starts a renewal at every peer once in each period, and when a queue is added. Runs until aborted.
     pub(super) async fn publish_watched(self: Arc<Self>) {
         loop {
-            if self.uses_watches() {
+            if self.router.peers.is_some() {
                 let next = self.snapshot();
                 if !next.demands.is_empty() || !self.snapshots.borrow().demands.is_empty() {
                     self.snapshots.send_replace(Arc::new(next));

@@ -15,7 +15,6 @@ use laneway_client::{Client, DeadLetter};
 use self::bulk::{BulkArgs, Target, TaskRef};
 use self::groups::GroupsArgs;
 use self::list::ListArgs;
-use laneway_node::FeatureLevel;
 
 use super::queues::{lane_id, reject_message_queue};
 use super::shown;
@@ -146,7 +145,7 @@ impl DlqCommand {
                     dry_run: Some(true),
                     ..TaskRequest::default()
                 };
-                // A broker of version 0.1 cannot count them.
+                // The question is asked even if the count fails.
                 let count = client.start_task(queue, TaskAction::Discard, &count).await;
                 let count = count.map_or_else(|_| "the".to_owned(), |task| task.total.to_string());
                 Some(format!("Delete {count} dead letter(s) of {queue:?}?"))
@@ -283,7 +282,11 @@ impl RetryArgs {
         to.queue = self.queue.as_deref().map(Text::from);
         to.partition = self.lane.as_deref().map(Text::from);
         to.payload = payload.transpose().context("--payload is not JSON")?;
-        to.only_failed_group = self.audience_of_one(client).await?;
+        // Without it, Queen's routes replay to every group.
+        to.only_failed_group = self
+            .named_audience()
+            .unwrap_or(!self.is_redirect())
+            .then_some(true);
         shown(json, &client.replay_with(&letter, &to).await?, replayed)
     }
 
@@ -294,21 +297,6 @@ impl RetryArgs {
     /// `onlyFailedGroup`, if a flag gives it.
     fn named_audience(&self) -> Option<bool> {
         (self.all_groups || self.only_failed_group).then_some(self.only_failed_group)
-    }
-
-    /// `onlyFailedGroup` for Queen's routes, which replay to every group without it.
-    async fn audience_of_one(&self, client: &Client) -> Result<Option<bool>> {
-        if !self.named_audience().unwrap_or_else(|| !self.is_redirect()) {
-            return Ok(None);
-        }
-        // A node of release 0.2 would ignore the option.
-        let features = client.features().await;
-        let can_address = !features.is_ok_and(|features| features.level < FeatureLevel::RELEASE_0_3.0);
-        ensure!(
-            can_address || !self.only_failed_group,
-            "--only-failed-group needs feature level 3: finish the upgrade with laneway ctl cluster finalize"
-        );
-        Ok(can_address.then_some(true))
     }
 }
 

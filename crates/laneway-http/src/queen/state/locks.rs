@@ -7,7 +7,6 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
 use laneway_core::internal::state::{Action, Key, LOCK_NAMESPACE, Value, Verdict};
-use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
 use laneway_node::internal::state::{Fetch, Found, StateResult};
 use laneway_wire::state::*;
@@ -70,7 +69,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Vec<LockOp>, ApiError> {
                 format!("a call may name lock {} once", quoted(name)),
             ));
         }
-        permits += if let Action::Acquire { limit, .. } = operation.action {
+        permits += if let Action::AcquireCounted { limit, .. } = operation.action {
             limit
         } else {
             1
@@ -127,7 +126,7 @@ fn validate(given: LockOperation) -> Result<LockOp, ApiError> {
     let (number, action) = match op {
         "acquire" => (
             None,
-            Action::Acquire {
+            Action::AcquireCounted {
                 owner,
                 ttl_seconds: ttl()?,
                 limit: within("locks_bad_limit", "limit", given.limit, 1)?,
@@ -179,22 +178,6 @@ fn within(reason: &'static str, field: &str, given: Option<i64>, first: u32) -> 
     number.ok_or_else(|| LOCKS.invalid(reason, format!("{field} must be from {first} to {last}")))
 }
 
-/// Nodes of release 0.3 know only the acquire that overlooks permits with a number beyond its limit.
-fn at_level(action: Action, level: FeatureLevel) -> Action {
-    match action {
-        Action::Acquire {
-            owner,
-            ttl_seconds,
-            limit,
-        } if level >= FeatureLevel::RELEASE_0_4 => Action::AcquireCounted {
-            owner,
-            ttl_seconds,
-            limit,
-        },
-        other => other,
-    }
-}
-
 async fn run_one(gateway: &Gateway, index: usize, operation: &LockOp) -> Result<LockResult, ApiError> {
     let run = async |key, action| {
         Ok::<_, ApiError>(
@@ -204,8 +187,7 @@ async fn run_one(gateway: &Gateway, index: usize, operation: &LockOp) -> Result<
                 .remove(0),
         )
     };
-    let action = at_level(operation.action.clone(), gateway.node.feature_level());
-    let StateResult { verdict, mut found } = run(operation.key.clone(), action).await?;
+    let StateResult { verdict, mut found } = run(operation.key.clone(), operation.action.clone()).await?;
     let (op, name, applied) = (operation.op, operation.key.lock().0, verdict.is_applied());
     let mut result = LockResult {
         index,

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::{Table, Write, tables};
-use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
@@ -88,9 +87,6 @@ impl Cluster {
 
     /// Call before committing the change that replaces `known`.
     pub(super) async fn save_undo(&self, known: &KnownLayout, undo: Undo) -> Result<(), RequestError> {
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            return Ok(());
-        }
         let id = undo.id();
         let value = codec::encode(&Stored::V1(known.revision, undo));
         self.write_undo(id, Some(value.into()), None).await

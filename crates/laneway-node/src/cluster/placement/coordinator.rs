@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
-use laneway_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -95,9 +94,6 @@ impl Cluster {
                 "this node runs by itself: list it under [[nodes]] in its cluster file and restart it, or try laneway dev --nodes 3",
             ));
         }
-        router
-            .require_level(FeatureLevel::SCALE_OUT, "managing replica placement")
-            .await?;
         let changed = router
             .at_group_with(
                 self,
@@ -168,10 +164,7 @@ impl Cluster {
     /// Plans and commits the layout. `was_idle` has the idle leaving nodes of the previous round.
     pub(super) async fn coordinate(&self, was_idle: &mut Vec<u16>) -> Result<Next, RequestError> {
         let is_wanted = self.router.layout().is_some() || self.replicas.settings.replicas.is_some();
-        if !is_wanted
-            || !self.router.serves(PartitionId::CATALOG)
-            || self.router.feature_level() < FeatureLevel::SCALE_OUT
-        {
+        if !is_wanted || !self.router.serves(PartitionId::CATALOG) {
             was_idle.clear();
             return Ok(Next::after(ROUND));
         }

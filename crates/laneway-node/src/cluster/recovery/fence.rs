@@ -14,7 +14,7 @@ use bytes::Bytes;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::{Table, Write, tables};
-use laneway_raft::{FeatureLevel, Peers, run_blocking};
+use laneway_raft::{Peers, run_blocking};
 use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
 use xxhash_rust::xxh3::xxh3_64;
@@ -105,7 +105,6 @@ impl Cluster {
         }
         if let Some(raft_id) = fenced.difference(&listed).next()
             && self.router.serves(PartitionId::CATALOG)
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_3
         {
             let write = CatalogCommand::Registry(Write {
                 table: TABLE,

@@ -14,7 +14,6 @@ use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position};
 use laneway_core::partition::PartitionMachine;
 use laneway_core::reply::Reply;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Ask;
 use serde::{Deserialize, Serialize};
@@ -52,8 +51,6 @@ impl Inspector {
             let queues = self.queues_with_heads(scope).await?;
             let selection = Selection::new(queues.keys(), filter);
             let parts = if by_pattern {
-                let what = "grouping parked lanes by pattern";
-                self.router.require_level(FeatureLevel::RELEASE_0_9, what).await?;
                 self.router.ask_all(GroupParkedByPattern(selection)).await?
             } else {
                 self.router.ask_all(GroupParked(selection)).await?
@@ -186,7 +183,6 @@ impl AtLeader for GroupParked {
     }
 }
 
-/// Needs feature level 9.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GroupParkedByPattern(Arc<Selection>);
 

@@ -19,7 +19,7 @@ use super::Lanes;
 use super::diagnose::read_headers;
 use crate::api::{QUEUE_MODE_GROUP, RequestError};
 use crate::background::Next;
-use crate::routing::features::inherited::is_max_wait_inert;
+use crate::migrate::inherited::is_max_wait_inert;
 
 const POLL: Duration = Duration::from_secs(1);
 

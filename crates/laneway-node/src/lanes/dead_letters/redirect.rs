@@ -9,7 +9,6 @@ use laneway_core::command::{Command, RequestKey};
 use laneway_core::ids::{DeadLetterId, PartitionId};
 use laneway_core::internal::FinishRedirect;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::partition::PartitionHandle;
 use laneway_replica::position::At;
 
@@ -91,7 +90,7 @@ async fn push_and_delete(lanes: &Lanes, partition: &Arc<PartitionHandle>, replay
         ));
     }
     lanes.trace_replay(message.trace_id, message.id, &item.queue, pushed.message_id);
-    let removed = finish(lanes, partition, replay.request, row.id, &pushed).await;
+    let removed = finish(partition, replay.request, row.id, &pushed).await;
     Ok(at(Some(ReplayReply {
         dead_letter: row,
         queue: item.queue.to_string(),
@@ -107,13 +106,12 @@ async fn push_and_delete(lanes: &Lanes, partition: &Arc<PartitionHandle>, replay
 /// Deletes the row, and keeps the response for a retry with the same request id. Returns whether that
 /// succeeded.
 async fn finish(
-    lanes: &Lanes,
     partition: &Arc<PartitionHandle>,
     request: Option<RequestKey>,
     id: DeadLetterId,
     pushed: &Pushed,
 ) -> bool {
-    if request.is_none() || lanes.router.feature_level() < FeatureLevel::RELEASE_0_3 {
+    if request.is_none() {
         return delete_row(partition, None, id).await.is_ok();
     }
     // A message id is a UUID of version 7, which begins with 48 bits of milliseconds.

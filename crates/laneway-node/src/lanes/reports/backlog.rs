@@ -7,7 +7,7 @@ use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, PartitionMachine, QueueCounts, Visit};
 use laneway_core::settings::QUEUE_MODE_GROUP;
 use laneway_core::time::WallTime;
-use laneway_raft::{FeatureLevel, scan_blocking};
+use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, Running};
 use serde::{Deserialize, Serialize};
@@ -20,33 +20,25 @@ use crate::routing::{AtLeader, unreadable};
 pub(crate) type Backlogs = Vec<(PartitionId, Backlog)>;
 
 impl Lanes {
-    /// Each partition's backlog of one queue or of all. The unsettled figures are `None` below feature
-    /// level 3.
+    /// Each partition's backlog of one queue or of all.
     pub(crate) async fn backlogs(
         &self,
         queue: Option<QueueId>,
-    ) -> Result<(Backlogs, Option<BTreeMap<QueueId, Unsettled>>), RequestError> {
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            return Ok((self.router.ask_all(MeasureBacklog(queue)).await?, None));
-        }
+    ) -> Result<(Backlogs, BTreeMap<QueueId, Unsettled>), RequestError> {
         let (mut backlogs, mut unsettled) = (Vec::new(), BTreeMap::<_, Unsettled>::new());
-        for (backlog, shares) in self
-            .router
-            .ask_all(MeasureUnsettled(MeasureBacklog(queue)))
-            .await?
-        {
+        for (backlog, shares) in self.router.ask_all(MeasureUnsettled(queue)).await? {
             backlogs.push(backlog);
             for (queue, share) in shares {
                 unsettled.entry(queue).or_default().add(share);
             }
         }
-        Ok((backlogs, Some(unsettled)))
+        Ok((backlogs, unsettled))
     }
 }
 
 /// Measures one queue, or all.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct MeasureBacklog(Option<QueueId>);
+pub(crate) struct MeasureUnsettled(Option<QueueId>);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Backlog {
@@ -59,8 +51,7 @@ pub(crate) struct Backlog {
     pub(crate) completed: u64,
     /// Messages whose timestamps are still to be read. That may block, so it happens outside the actor.
     unsettled: Vec<(QueueId, LaneId, Offset)>,
-    /// Lanes that are stuck for any group. Release 0.2 cannot decode it, so only [`MeasureUnsettled`] sends
-    /// it.
+    /// Lanes that are stuck for any group. Sent in [`Unsettled`].
     #[serde(skip)]
     stuck_lanes: BTreeMap<QueueId, u64>,
     /// The queue that the scan is in.
@@ -74,33 +65,20 @@ impl Backlog {
         let pushed = self.oldest.get(&queue);
         pushed.map_or(0, |pushed| self.now.0.saturating_sub(pushed.0) / 1000)
     }
-}
 
-/// [`MeasureBacklog`] with each queue's [`Unsettled`] figures, from the same scan. Needs feature level 3.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct MeasureUnsettled(MeasureBacklog);
+    fn unsettled_figures(&self) -> BTreeMap<QueueId, Unsettled> {
+        let figures = |queue| Unsettled {
+            oldest_age_ms: self.oldest_age_ms(queue),
+            stuck_lanes: self.stuck_lanes.get(&queue).copied().unwrap_or(0),
+        };
+        let queues = self.oldest.keys().chain(self.stuck_lanes.keys());
+        queues.map(|&queue| (queue, figures(queue))).collect()
+    }
+}
 
 impl AtLeader for MeasureUnsettled {
     const WRITES: bool = false;
     type Answer = ((PartitionId, Backlog), BTreeMap<QueueId, Unsettled>);
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let (_, backlog) = self.0.run(replicas, group).await?;
-        let mut unsettled = BTreeMap::new();
-        for &queue in backlog.oldest.keys().chain(backlog.stuck_lanes.keys()) {
-            let figures = Unsettled {
-                oldest_age_ms: backlog.oldest_age_ms(queue),
-                stuck_lanes: backlog.stuck_lanes.get(&queue).copied().unwrap_or(0),
-            };
-            unsettled.insert(queue, figures);
-        }
-        Ok(((group, backlog), unsettled))
-    }
-}
-
-impl AtLeader for MeasureBacklog {
-    const WRITES: bool = false;
-    type Answer = (PartitionId, Backlog);
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
@@ -123,7 +101,8 @@ impl AtLeader for MeasureBacklog {
                 .await
                 .map_err(|error| unreadable(&error))?;
             if scan.is_done() {
-                return Ok((group, backlog));
+                let unsettled = backlog.unsettled_figures();
+                return Ok(((group, backlog), unsettled));
             }
         }
     }

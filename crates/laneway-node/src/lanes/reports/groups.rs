@@ -7,9 +7,8 @@ use laneway_core::catalog::{CatalogCommand, CatalogReply, GroupCommand};
 use laneway_core::ids::QueueId;
 use laneway_core::settings::{GroupRow, GroupStart, HIDDEN_QUEUE, QueueRow};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 
-use super::lag::{DescribeGroups, DescribeUnsettled};
+use super::lag::DescribeUnsettled;
 use crate::api::unsettled::Unsettled;
 use crate::api::{
     DeletedGroup, ErrorClass, ErrorCode, GroupDepth, GroupInfo, RequestError, SeekRequest, SeekTarget,
@@ -47,13 +46,12 @@ impl Lanes {
         Ok(groups.into_iter().map(|(info, _)| info).collect())
     }
 
-    /// The unsettled figures are `None` below feature level 3.
     pub(crate) async fn groups_with_unsettled(
         &self,
         queue: Option<&str>,
         name: Option<&str>,
         with_lanes: bool,
-    ) -> Result<Vec<(GroupInfo, Option<Unsettled>)>, RequestError> {
+    ) -> Result<Vec<(GroupInfo, Unsettled)>, RequestError> {
         self.router.catalog_up_to_date().await?;
         let mut infos: BTreeMap<(QueueId, String), GroupInfo> = BTreeMap::new();
         {
@@ -74,33 +72,23 @@ impl Lanes {
         if infos.is_empty() {
             return Ok(Vec::new());
         }
-        let ask = DescribeGroups {
+        let ask = DescribeUnsettled {
             queue: queue.and_then(|_| infos.keys().next().map(|(id, _)| *id)),
             group: name.map(Arc::from),
             with_lanes,
         };
-        let is_upgraded = self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
         let mut unsettled: BTreeMap<_, Unsettled> = BTreeMap::new();
-        if is_upgraded {
-            for part in self.router.ask_all(DescribeUnsettled(ask)).await? {
-                let (lags, shares) = part.noted();
-                lags.add_to(&mut infos);
-                for (key, share) in shares {
-                    unsettled.entry(key).or_default().add(share);
-                }
-            }
-        } else {
-            for lags in self.router.ask_all(ask).await? {
-                lags.noted().add_to(&mut infos);
+        for part in self.router.ask_all(ask).await? {
+            let (lags, shares) = part.noted();
+            lags.add_to(&mut infos);
+            for (key, share) in shares {
+                unsettled.entry(key).or_default().add(share);
             }
         }
         let mut groups = Vec::with_capacity(infos.len());
         for (key, mut info) in infos {
             info.lanes.sort_by_key(|lane| lane.lane);
-            groups.push((
-                info,
-                is_upgraded.then(|| unsettled.remove(&key).unwrap_or_default()),
-            ));
+            groups.push((info, unsettled.remove(&key).unwrap_or_default()));
         }
         groups.sort_by(|(one, _), (other, _)| {
             (&one.queue, &one.row.name).cmp(&(&other.queue, &other.row.name))

@@ -22,7 +22,7 @@ const ROWS_LISTED_MAX: usize = 10_000;
 
 /// Requests the groups of all queues or of one, optionally only those with one name.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct DescribeGroups {
+pub(crate) struct DescribeUnsettled {
     pub(in crate::lanes) queue: Option<QueueId>,
     pub(in crate::lanes) group: Option<Arc<str>>,
     pub(in crate::lanes) with_lanes: bool,
@@ -48,7 +48,7 @@ struct GroupLag {
     oldest_ready: Option<WallTime>,
     lanes: Vec<GroupLane>,
     depth: GroupDepth,
-    /// Release 0.2 cannot decode it, so only [`DescribeUnsettled`] sends it.
+    /// Sent in [`Unsettled`].
     #[serde(skip)]
     stuck_lanes: u64,
 }
@@ -72,6 +72,19 @@ impl GroupLags {
         }
     }
 
+    fn unsettled(&self) -> BTreeMap<(QueueId, String), Unsettled> {
+        let of_group = |lag: &GroupLag| Unsettled {
+            oldest_age_ms: lag
+                .oldest
+                .map_or(0, |pushed| self.now.0.saturating_sub(pushed.0) / 1000),
+            stuck_lanes: lag.stuck_lanes,
+        };
+        let named = self.by_name.iter();
+        named
+            .map(|(key, index)| (key.clone(), of_group(&self.groups[*index])))
+            .collect()
+    }
+
     fn index_of(&mut self, queue: QueueId, group: &str) -> usize {
         *self.by_name.entry((queue, group.to_owned())).or_insert_with(|| {
             self.groups.push(GroupLag::default());
@@ -80,9 +93,9 @@ impl GroupLags {
     }
 }
 
-impl AtLeader for DescribeGroups {
+impl AtLeader for DescribeUnsettled {
     const WRITES: bool = false;
-    type Answer = At<GroupLags>;
+    type Answer = At<(GroupLags, BTreeMap<(QueueId, String), Unsettled>)>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
@@ -103,43 +116,17 @@ impl AtLeader for DescribeGroups {
                 .await
                 .map_err(|error| unreadable(&error))?;
             if scan.is_done() {
-                return Ok(At {
-                    position,
-                    answer: collector.lags,
-                });
+                let unsettled = collector.lags.unsettled();
+                let answer = (collector.lags, unsettled);
+                return Ok(At { position, answer });
             }
         }
     }
 }
 
-/// [`DescribeGroups`] with each group's [`Unsettled`] figures, from the same scan. Needs feature level 3.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DescribeUnsettled(pub(in crate::lanes) DescribeGroups);
-
-impl AtLeader for DescribeUnsettled {
-    const WRITES: bool = false;
-    type Answer = At<(GroupLags, BTreeMap<(QueueId, String), Unsettled>)>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(self.0.run(replicas, group).await?.map(|lags| {
-            let of_group = |lag: &GroupLag| Unsettled {
-                oldest_age_ms: lag
-                    .oldest
-                    .map_or(0, |pushed| lags.now.0.saturating_sub(pushed.0) / 1000),
-                stuck_lanes: lag.stuck_lanes,
-            };
-            let named = lags.by_name.iter();
-            let unsettled = named
-                .map(|(key, index)| (key.clone(), of_group(&lags.groups[*index])))
-                .collect();
-            (lags, unsettled)
-        }))
-    }
-}
-
 #[derive(Default)]
 struct Collector {
-    request: DescribeGroups,
+    request: DescribeUnsettled,
     lags: GroupLags,
     rows_listed: usize,
     /// The queue that `indexes` is for. Reset after each step, because groups may change in between.

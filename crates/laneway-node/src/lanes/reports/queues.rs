@@ -8,7 +8,6 @@ use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneCounts, LaneScan, LaneView, QueueCounts, Visit};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_raft::scan_blocking;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running, Stores};
@@ -80,7 +79,7 @@ impl Lanes {
             .filter(|row| row.is_shown())
             .cloned()
             .collect();
-        let sums = if linearizable || self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
+        let sums = if linearizable {
             add_up(self.router.ask_all(Sums { with_bytes: false }).await?)
         } else if rows.is_empty() {
             BTreeMap::new()
@@ -123,9 +122,6 @@ impl Lanes {
         from: LaneId,
         limit: usize,
     ) -> Result<Option<QueuePage>, RequestError> {
-        if self.router.feature_level() < FeatureLevel::RELEASE_0_6 {
-            return Ok(self.queue(name).await?.map(|info| QueuePage { info, next: None }));
-        }
         self.router.catalog_up_to_date().await?;
         let Some(row) = self.known_queue(name) else {
             return Ok(None);
@@ -220,7 +216,7 @@ pub(crate) async fn sums(
     }
 }
 
-/// [`Sums`] without bytes, and without a quorum's confirmation. Needs feature level 6.
+/// [`Sums`] without bytes, and without a quorum's confirmation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct UnconfirmedSums;
 
@@ -310,7 +306,7 @@ impl AtLeader for DescribeQueue {
     }
 }
 
-/// One queue's sums, and up to `limit` lanes by ascending id. Needs feature level 6.
+/// One queue's sums, and up to `limit` lanes by ascending id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DescribePage {
     queue: QueueId,

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use laneway_core::command::Command;
-use laneway_raft::FeatureLevel;
 use laneway_replica::memory::MemoryKind;
 use laneway_replica::options::NodeSettings;
 
@@ -235,25 +234,16 @@ async fn purged_lanes_go_after_seven_days_without_retention() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_memory_reclaims_empty_lanes_and_packs_others_if_the_level_allows() {
-    for (level, dormant) in [
-        (FeatureLevel::RELEASE_0_5, 0),
-        (FeatureLevel::RELEASE_0_6, LANES - 1),
-    ] {
-        let cluster = start_with(|settings| {
-            settings.memory_bytes_max = 64 << 20;
-            settings.feature_level_max = level;
-        })
-        .await;
-        let node = cluster.node(0);
-        let name = fill(node).await.pop();
-        node.lane_controls().purge("q", name, false).await.unwrap();
-        let _full = node
-            .memory()
-            .charge(MemoryKind::Topics, node.memory().stored_bytes_max());
-        until(async || lane_count(node).await == LANES - 1).await;
-        assert_eq!(node.dormant_lanes(), dormant);
-    }
+async fn short_memory_reclaims_empty_lanes_and_packs_others() {
+    let cluster = start_with(|settings| settings.memory_bytes_max = 64 << 20).await;
+    let node = cluster.node(0);
+    let name = fill(node).await.pop();
+    node.lane_controls().purge("q", name, false).await.unwrap();
+    let _full = node
+        .memory()
+        .charge(MemoryKind::Topics, node.memory().stored_bytes_max());
+    until(async || lane_count(node).await == LANES - 1).await;
+    assert_eq!(node.dormant_lanes(), LANES - 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -245,7 +245,6 @@ async fn a_near_delivery_time_becomes_a_delay_only_if_a_majority_has_the_jump() 
     }
     cluster.ready().await;
     let node = cluster.node(0);
-    eventually(async || (node.feature_level() >= crate::FeatureLevel::RELEASE_0_6).then_some(())).await;
 
     clocks[0].set(TODAY + 4);
     let soon = WallTime(clocks[0].wall_us()).plus_seconds(600);

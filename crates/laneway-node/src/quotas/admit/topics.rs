@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use super::Admitted;
+use crate::migrate::inherited::has_default_quotas;
 use crate::quotas::ledger::Ledger;
 use crate::quotas::{Amounts, Limits, Quota, Quotas, TOPICS_PROJECT_PREFIX, limit_reached, measure};
-use crate::routing::features::inherited::has_default_quotas;
 
 /// A copy is stored before its original leaves the inbox, so copies need room beyond a full inbox.
 const BACKLOG_FACTOR: u64 = 2;

@@ -85,7 +85,9 @@ impl Secrets {
         let headers = fields
             .get("headers")
             .and_then(|headers| Deserialize::deserialize(headers).ok());
-        SecretHeaders::validate(headers.unwrap_or_default()).map_err(|problem| format!("headers: {problem}"))
+        SecretHeaders::new(headers.unwrap_or_default())
+            .map(drop)
+            .map_err(|problem| format!("headers: {problem}"))
     }
 }
 

@@ -123,7 +123,7 @@ async fn show(client: &Client, json: bool) -> Result<String> {
         load: Option<ClusterLoad>,
     }
     let placement = client.placement().await?;
-    // An older broker lacks the route, and one without a quorum cannot confirm a key for it.
+    // A broker without a quorum cannot confirm a key for this route.
     let load = tokio::time::timeout(LOAD_WAIT, client.cluster_load()).await;
     let load = load.ok().and_then(Result::ok);
     shown(json, &Shown { placement, load }, |now| {

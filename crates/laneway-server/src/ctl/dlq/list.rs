@@ -9,7 +9,6 @@ use clap::{Args, ValueEnum};
 use laneway_client::wire::DeadLetterList;
 use laneway_client::wire::failures::LetterDetails;
 use laneway_client::{Client, ClientError, DeadLetterQuery, DeadLetterScope};
-use laneway_node::FeatureLevel;
 use laneway_node::messages::DEFAULT_PROJECT;
 use serde::Serialize;
 use serde_json::json;
@@ -118,7 +117,7 @@ impl ListArgs {
         }
         let others = match self.other_kinds(client).await {
             Ok(others) => others,
-            // The key may see only the lane queues' dead letters, and an old broker has no others.
+            // The key may see only the lane queues' dead letters.
             Err(error) => {
                 let lanes = self.only_lanes(client, false).await?;
                 note(&format!("only lane queues are listed: {error}"));
@@ -232,17 +231,6 @@ impl ListArgs {
         };
         let mut scope = DeadLetterScope::default();
         (scope.lane, scope.from, scope.to) = (self.lane.clone(), self.since.clone(), self.until.clone());
-        let is_filtered = scope.lane.is_some() || scope.from.is_some() || scope.to.is_some();
-        if is_filtered
-            && client
-                .features()
-                .await
-                .is_ok_and(|features| features.level < FeatureLevel::RELEASE_0_3.0)
-        {
-            bail!(
-                "--lane, --since and --until need feature level 3: finish the upgrade with laneway ctl cluster finalize"
-            );
-        }
         let list = client.dead_letters_in(&query(limit, offset), &scope).await?;
         let mut text = shown(json, &list, lane_table)?;
         let next = offset.saturating_add(limit);

@@ -43,8 +43,7 @@ pub(super) async fn get(client: &Client, name: &str, page: &PageArgs, json: bool
             .lane_queue_page(name, limit, page.cursor.as_deref())
             .await?
     };
-    // A broker of version 0.1 has no controls.
-    let controls = client.lane_controls(name).await.ok().filter(|controls| {
+    let controls = Some(client.lane_controls(name).await?).filter(|controls| {
         let parks = controls.on_exhausted == Some(OnExhausted::Park);
         controls.paused || controls.retry_backoff_ms > 0 || controls.lease_expiry_limit > 0 || parks
     });

@@ -20,7 +20,7 @@ pub(super) async fn list(client: &Client, which: &AnyQueue, json: bool) -> Resul
 
 /// Says on standard error if the queue has a backlog and no worker.
 pub(super) async fn note_unattended(client: &Client, kind: &str, queue: &str, json: bool) {
-    // A broker before 0.4 has no such route, and the caller may lack the permission.
+    // The caller may lack the permission.
     if !json && let Ok(workers) = client.queue_workers(Some(kind), queue).await {
         warnings(&workers).for_each(|line| note(&line));
     }
@@ -60,7 +60,7 @@ fn describe(all: &QueueWorkers) -> String {
     }
     if !all.missing_nodes.is_empty() {
         lines.push(format!(
-            "the workers of node(s) {} are unknown: they are down, or older than 0.4",
+            "the workers of node(s) {} are unknown: they are down",
             missing_nodes(all)
         ));
     }
