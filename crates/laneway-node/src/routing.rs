@@ -98,11 +98,13 @@ impl Router {
 }
 
 /// A kind of call between nodes. Implemented by the table in `node/verbs.rs`.
-pub(crate) trait Verb {
+pub(crate) trait Verb: Sized {
     /// The first byte of the call.
     const NUMBER: u8;
     /// The level that the cluster must have before a node makes the call.
     const LEVEL: FeatureLevel = FeatureLevel::FLOOR;
+    /// If the verb has replaced others, this converts a request that is sent to a peer below `LEVEL`.
+    const DOWNGRADE: Option<fn(Self, Target) -> call::Downgraded> = None;
 }
 
 /// A request that stays correct whichever slots its partition has, so it may be sent without a [`Route`].

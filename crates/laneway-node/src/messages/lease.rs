@@ -10,15 +10,16 @@ use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, R
 use laneway_replica::Replicas;
 use laneway_replica::ready::Consumer;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::jobs::context::Delivered;
 use super::leader::Leader;
 use super::payloads::Stored;
 use super::{Error, ReceivedMessage, SettleAction};
 use crate::api::RequestError;
-use crate::routing::AtLeader;
+use crate::routing::{AtLeader, RouteError, Router, Target};
 
-/// Leases messages in one partition and reads them.
+/// What a receive wants from a queue.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Lease {
     pub(super) queue: QueueId,
@@ -32,100 +33,64 @@ pub(crate) struct Lease {
     pub(super) renews: bool,
 }
 
-impl AtLeader for Lease {
+/// Leases messages in one partition and reads them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseRequest {
+    pub(crate) lease: Lease,
+    /// The permission of the queue's dispatcher, if it has one.
+    pub(crate) grant: Option<Grant>,
+    pub(crate) worker: Recipient,
+}
+
+impl LeaseRequest {
+    /// Asks the partition's leader once, without waiting for an election.
+    pub(super) async fn send(
+        self,
+        router: &Router,
+        to: Target,
+    ) -> Result<<Self as AtLeader>::Answer, RouteError> {
+        router
+            .at_target(&*router.replicas, Instant::now(), to, self)
+            .await
+    }
+}
+
+impl AtLeader for LeaseRequest {
     const WRITES: bool = true;
-    /// `None` if nothing was leased. Errors after the commit are inside, so that the router does not retry
-    /// them.
-    type Answer = Result<Option<Vec<Delivered>>, Error>;
+    /// How many messages were put in flight, and those of them that were read, or `None` if nothing was
+    /// leased. Errors after the commit are inside, so that the router does not retry them.
+    type Answer = (u32, Result<Option<Vec<Delivered>>, Error>);
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(self.lease(replicas, group, None, Recipient::default()).await?.1)
-    }
-}
-
-/// A [`Lease`] that the queue's dispatcher has allowed.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct GrantedLease(pub(super) Lease, pub(super) Grant);
-
-/// How many messages were put in flight, and those of them that were read.
-pub(super) type Counted = (u32, <Lease as AtLeader>::Answer);
-
-impl AtLeader for GrantedLease {
-    const WRITES: bool = true;
-    type Answer = Counted;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
-        let Self(lease, grant) = self;
-        lease
-            .lease(replicas, group, Some(grant), Recipient::default())
-            .await
-    }
-}
-
-/// A lease, granted or not, for the worker with this name. Needs feature level 5.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LeaseBy(pub(super) Lease, pub(super) Option<Grant>, pub(super) Box<str>);
-
-impl AtLeader for LeaseBy {
-    const WRITES: bool = true;
-    type Answer = Counted;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
-        let Self(lease, grant, worker) = self;
-        lease
-            .lease(replicas, group, grant, Recipient::named(worker))
-            .await
-    }
-}
-
-/// A lease, granted or not, for a worker that confirms starts. Needs feature level 6.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LeaseFor(pub(super) Lease, pub(super) Option<Grant>, pub(super) Recipient);
-
-impl AtLeader for LeaseFor {
-    const WRITES: bool = true;
-    type Answer = Counted;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
-        let Self(lease, grant, worker) = self;
-        lease.lease(replicas, group, grant, worker).await
-    }
-}
-
-impl Lease {
-    async fn lease(
-        self,
-        replicas: &Replicas,
-        group: PartitionId,
-        grant: Option<Grant>,
-        worker: Recipient,
-    ) -> Result<Counted, RequestError> {
-        let leader = Leader::for_read(replicas, group, self.queue, self.version).await?;
-        if leader.is_new(self.queue) {
+        let Self { lease, grant, worker } = self;
+        let leader = Leader::for_read(replicas, group, lease.queue, lease.version).await?;
+        if leader.is_new(lease.queue) {
             return Ok((0, Ok(None)));
         }
-        if let Some(key) = self.replay_key.filter(|_| self.renews)
-            && !Box::pin(self.renew(&leader, key)).await?
+        if let Some(key) = lease.replay_key.filter(|_| lease.renews)
+            && !Box::pin(lease.renew(&leader, key)).await?
         {
             return Ok((0, Ok(None)));
         }
         let command = MessageCommand::Queue {
-            queue: self.queue,
-            replay_key: self.replay_key,
-            operation: ReceivePlan::new(self.receive, grant, worker).into_stored(),
+            queue: lease.queue,
+            replay_key: lease.replay_key,
+            operation: ReceivePlan::new(lease.receive, grant, worker).into_stored(),
         };
         Ok(match leader.propose(command, Bytes::new()).await? {
             MessageReply::Received(received) => {
                 let leased = u32::try_from(received.messages.len()).expect("at most one batch");
                 (
                     leased,
-                    self.complete(&leader, &received).await.map_err(Error::from),
+                    lease.complete(&leader, &received).await.map_err(Error::from),
                 )
             }
             other => (0, Err(Error::of_reply(&other))),
         })
     }
+}
 
+impl Lease {
     async fn complete(
         &self,
         leader: &Leader<'_>,
@@ -204,7 +169,7 @@ impl Lease {
     }
 }
 
-/// Asks, with a quorum's confirmation, what a [`Lease`] would find.
+/// Asks, with a quorum's confirmation, what a [`LeaseRequest`] would find.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Probe(pub(super) Lease);
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, try_join_all};
 use laneway_core::ids::{PartitionId, Slot};
-use laneway_core::messages::Receive;
+use laneway_core::internal::jobs::{Confirms, Recipient};
+use laneway_core::messages::{Idempotency, Receive, ResourceId};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -24,7 +25,6 @@ use super::idempotency::{hash128, idempotency};
 use super::jobs::context::Delivered;
 use super::jobs::settling::Extras;
 use super::lease::{Found, Lease, Probe};
-use super::lease_request::LeaseVerb;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
     Error, Messages, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage, SettleAction, SettleError,
@@ -192,6 +192,20 @@ impl Messages {
     }
 }
 
+/// Partitions store this hash, and a retry may span an upgrade, so it must never change.
+fn hash_request(
+    queue: ResourceId,
+    key: Option<&str>,
+    request: ReceiveRequest,
+) -> Result<Option<Idempotency>, Error> {
+    let content = (
+        request.messages_max,
+        request.wait_seconds,
+        request.visibility_seconds,
+    );
+    idempotency(key, ("receive", queue), &content)
+}
+
 fn without_jobs(delivered: Vec<Delivered>) -> Vec<ReceivedMessage> {
     delivered.into_iter().map(|it| it.received).collect()
 }
@@ -247,9 +261,8 @@ impl<'a> Receiver<'a> {
         owner.record_contact(&queue, context, wait);
         let replay_key = match mode {
             ReceiveMode::Key(key) => {
-                let content = (messages_max, wait_seconds, visibility_seconds);
                 owner
-                    .bind_key(&queue, idempotency(key, ("receive", queue.id), &content)?)
+                    .bind_key(&queue, hash_request(queue.id, key, request)?)
                     .await?
             }
             ReceiveMode::OnePerGroup => None,
@@ -440,10 +453,8 @@ impl<'a> Receiver<'a> {
             },
             messages: Vec::new(),
         };
-        let level = self.owner.router.feature_level();
-        let verb = LeaseVerb::choose(level, self.context, self.lease.expires_at_once);
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
-        let filled = tokio::spawn(Box::pin(batch.fill(source, verb))).await;
+        let filled = tokio::spawn(Box::pin(batch.fill(source, self.recipient()))).await;
         let batch;
         (batch, self.outcome) = filled.map_err(|error| Error::from(unexpected(&error)))??;
         let Some(batch) = batch else { return Ok(()) };
@@ -462,6 +473,18 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
+    fn recipient(&self) -> Recipient {
+        Recipient {
+            name: self.context.worker.as_ref().map(|worker| worker.name()),
+            // A lease of no length cannot be confirmed.
+            confirms: if self.lease.expires_at_once {
+                Confirms::Nothing
+            } else {
+                self.context.confirms.clone()
+            },
+        }
+    }
+
     fn add(&mut self, batch: Batch) {
         for message in batch.messages.iter().map(|it| &it.received.message) {
             let bytes = validate::message_bytes(&message.body, &message.attributes);
@@ -472,5 +495,22 @@ impl<'a> Receiver<'a> {
         if !batch.messages.is_empty() || self.lease.replay_key.is_some() {
             self.batches.push(batch);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receive_has_the_replay_key_that_release_0_9_gave_it() {
+        let queue = ResourceId(0x01a2_f6b2_c0a6_7000_8000_0000_0000_0001);
+        let request = ReceiveRequest {
+            messages_max: 1,
+            wait_seconds: Some(0),
+            ..ReceiveRequest::default()
+        };
+        let given = hash_request(queue, Some("once"), request).unwrap().unwrap();
+        assert_eq!(hash128(&given), 0xa10d_5dd2_f551_3426_47eb_1b0a_a82e_cb15);
     }
 }

@@ -2,24 +2,64 @@
 //!
 //! Only a verb's body, its encoding and its decoding are generic.
 
+use std::any::Any;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use laneway_storage::codec::DecodeError;
 
-use super::AtLeader;
 use super::wire::{self, WireError};
+use super::{AtLeader, Router, Target};
 use crate::api::RequestError;
 
 /// A verb's body, which stores its response if it succeeds. It does nothing until it is polled.
 type Body<'a> = BoxFuture<'a, Result<(), RequestError>>;
+
+/// A verb's response with its type erased.
+pub(super) type AnyAnswer = Box<dyn Any + Send>;
+
+type Upgrade = Box<dyn FnOnce(Bytes) -> Result<Result<AnyAnswer, RequestError>, WireError> + Send + Sync>;
+
+pub(crate) fn downcast<T: 'static>(answer: AnyAnswer) -> T {
+    *answer.downcast().expect("a verb has one type of response")
+}
+
+/// A request that is encoded for the previous release.
+pub(crate) struct Downgraded {
+    pub(crate) request: Vec<Bytes>,
+    /// Decodes the response, and converts it to that of the original request.
+    pub(crate) upgrade: Upgrade,
+}
+
+impl Downgraded {
+    pub(crate) fn new<H: 'static, R: AtLeader<H>, T: Send + 'static>(
+        target: Target,
+        request: R,
+        upgrade: fn(R::Answer) -> Result<T, DecodeError>,
+    ) -> Self {
+        Self {
+            request: wire::encode_routed(target.partition(), target.version(), request),
+            upgrade: Box::new(move |response| {
+                Ok(match wire::decode_answer::<R, H>(response)? {
+                    Ok(answer) => Ok(Box::new(upgrade(answer)?) as AnyAnswer),
+                    Err(error) => Err(error),
+                })
+            }),
+        }
+    }
+}
 
 /// A request of this node. It can be attempted several times, and stores its own response.
 pub(super) trait Call: Send {
     fn writes(&self) -> bool;
     fn is_repeatable(&self) -> bool;
     fn body(&mut self, group: PartitionId) -> Body<'_>;
-    fn encode(&self, group: PartitionId, routed_by: u16) -> Vec<Bytes>;
+    /// Encodes the request for a peer, in a cluster that has at least `level`.
+    fn encode(&mut self, target: Target, level: FeatureLevel) -> Vec<Bytes>;
+    /// Decodes the response to the latest encoding.
     fn decode(&mut self, response: Bytes) -> Result<Result<(), RequestError>, WireError>;
 }
 
@@ -34,6 +74,8 @@ pub(crate) trait PeerCall: Send {
 pub(super) struct TypedCall<'a, H, R: AtLeader<H>> {
     request: R,
     handler: Handler<'a, H, R>,
+    /// Set if the latest encoding was downgraded.
+    upgrade: Option<Upgrade>,
 }
 
 /// The host that a verb runs against, and the place for its response.
@@ -64,9 +106,15 @@ impl<'a, H: Sync, R: AtLeader<H>> Handler<'a, H, R> {
 }
 
 impl<'a, H: Sync, R: AtLeader<H>> TypedCall<'a, H, R> {
-    pub(super) fn new(host: &'a H, request: R) -> Self {
-        let handler = Handler::new(host);
-        Self { request, handler }
+    pub(super) fn new(router: &Router, host: &'a H, request: R) -> Self {
+        if R::DOWNGRADE.is_none() {
+            router.debug_assert_level(R::NUMBER, R::LEVEL);
+        }
+        Self {
+            request,
+            handler: Handler::new(host),
+            upgrade: None,
+        }
     }
 
     /// The response. Call this only after an attempt has succeeded.
@@ -88,12 +136,22 @@ impl<H: Sync, R: AtLeader<H>> Call for TypedCall<'_, H, R> {
         self.handler.run(group, self.request.clone())
     }
 
-    fn encode(&self, group: PartitionId, routed_by: u16) -> Vec<Bytes> {
-        wire::encode_routed(group, routed_by, self.request.clone())
+    fn encode(&mut self, target: Target, level: FeatureLevel) -> Vec<Bytes> {
+        self.upgrade = None;
+        let Some(downgrade) = R::DOWNGRADE.filter(|_| level < R::LEVEL) else {
+            return wire::encode_routed(target.partition(), target.version(), self.request.clone());
+        };
+        let Downgraded { request, upgrade } = downgrade(self.request.clone(), target);
+        self.upgrade = Some(upgrade);
+        request
     }
 
     fn decode(&mut self, response: Bytes) -> Result<Result<(), RequestError>, WireError> {
-        Ok(wire::decode_answer::<R, H>(response)?.map(|answer| self.handler.answer = Some(answer)))
+        let answer = match self.upgrade.take() {
+            Some(upgrade) => upgrade(response)?.map(downcast),
+            None => wire::decode_answer::<R, H>(response)?,
+        };
+        Ok(answer.map(|answer| self.handler.answer = Some(answer)))
     }
 }
 

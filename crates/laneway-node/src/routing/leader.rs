@@ -290,8 +290,7 @@ impl Router {
         target: Target,
         request: R,
     ) -> Result<R::Answer, RouteError> {
-        self.debug_assert_level(R::NUMBER, R::LEVEL);
-        let mut call = TypedCall::new(host, request);
+        let mut call = TypedCall::new(self, host, request);
         self.send(leader_by, target, &mut call).await?;
         Ok(call.take_answer())
     }
@@ -411,7 +410,7 @@ impl Router {
         let limits = &self.replicas.limits;
         let outcome_wait_ms = if is_repeatable { 0 } else { limits.outcome_wait_ms };
         let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
-        let request = call.encode(target.partition(), target.version());
+        let request = call.encode(target, self.feature_level());
         let outbox = if is_repeatable {
             Outbox::for_read(&request)
         } else {

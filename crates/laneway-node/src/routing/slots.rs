@@ -3,22 +3,17 @@
 //! A request carries the table version of its [`Route`], and a partition that was split since rejects it. The
 //! gateway then waits for the next table and routes again.
 
-use std::any::Any;
-
 use futures_util::future::{BoxFuture, try_join_all};
 use laneway_core::ids::{PartitionId, SLOTS, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;
 use serde::{Deserialize, Serialize};
 
-use super::call::{Call, TypedCall};
+use super::call::{AnyAnswer, Call, TypedCall, downcast};
 use super::fanout::batched;
 use super::join::join_all;
 use super::{AtLeader, Route, RouteError, RouteTable, Router, Target};
 use crate::api::{ErrorClass, RequestError};
-
-/// A verb's response with its type erased.
-type AnyAnswer = Box<dyn Any + Send>;
 
 type Ask<'a> = dyn Fn(Route) -> BoxFuture<'a, Result<AnyAnswer, RouteError>> + Send + Sync + 'a;
 
@@ -37,8 +32,7 @@ impl Router {
         slot: Slot,
         request: R,
     ) -> Result<R::Answer, RequestError> {
-        self.debug_assert_level(R::NUMBER, R::LEVEL);
-        let mut call = TypedCall::new(&*self.replicas, request);
+        let mut call = TypedCall::new(self, &*self.replicas, request);
         self.send_to_slot(slot, &mut call).await?;
         Ok(call.take_answer())
     }
@@ -66,8 +60,7 @@ impl Router {
             Box::pin(async move { Ok(Box::new(call.await?) as AnyAnswer) })
         });
         let answers = self.ask_each(R::WRITES, ask).await?;
-        let typed = |answer: AnyAnswer| *answer.downcast().expect("a verb has one type of response");
-        Ok(answers.into_iter().map(typed).collect())
+        Ok(answers.into_iter().map(downcast).collect())
     }
 
     /// The part of [`Self::ask_all`] that is the same for every verb.

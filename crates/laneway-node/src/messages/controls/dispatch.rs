@@ -11,7 +11,7 @@ mod shares;
 mod survey;
 mod urgent;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -28,7 +28,6 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use self::ledger::{Ledger, Verdict, Wanted};
-pub(crate) use self::scope::DispatchAmong;
 use self::scope::Scope;
 pub(crate) use self::survey::{Survey, SurveyNode};
 use self::urgent::Listeners;
@@ -36,10 +35,9 @@ pub(crate) use self::urgent::UrgentSent;
 use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::jobs::context::Delivered;
-use crate::messages::lease::Lease;
-use crate::messages::lease_request::{Destination, LeaseRequest, LeaseVerb};
+use crate::messages::lease::{Lease, LeaseRequest};
 use crate::messages::{Error, ErrorCode, Messages, Queue};
-use crate::routing::{AtLeader, Route, RouteTable};
+use crate::routing::{AtLeader, Route, RouteTable, Target};
 
 /// The longest that one call waits for a limit. A long poll then calls again.
 pub(in crate::messages) const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -171,39 +169,30 @@ impl Messages {
     pub(in crate::messages) async fn dispatch(
         &self,
         queue: &Queue,
-        LeaseRequest { lease, verb }: LeaseRequest,
+        lease: Lease,
+        worker: Recipient,
         wait: Duration,
         hint: Option<PartitionId>,
     ) -> Result<Dispatched, Error> {
         let scope = hint.and_then(|hint| self.scope(queue, hint));
-        if !queue.limit().is_set() {
-            return self.dispatch_here(lease, wait, verb, scope).await;
-        }
-        let (router, request) = (&self.router, Dispatch(lease, wait));
-        let (partition, deadline) = (
-            self.dispatching_partition(queue, &router.slots()),
-            router.leader_deadline(),
-        );
-        let response = match (verb, scope) {
-            (verb, Some(scope)) => {
-                // It does not wait for an election, after which the scope would be out of date.
-                let request = DispatchAmong(request, verb, scope.partitions);
-                router
-                    .at_group_with(self, Instant::now(), partition, request)
-                    .await
-            }
-            (LeaseVerb::For(worker), None) => {
-                router
-                    .at_group_with(self, deadline, partition, DispatchFor(request, worker))
-                    .await
-            }
-            (LeaseVerb::By(worker), None) => {
-                router
-                    .at_group_with(self, deadline, partition, DispatchBy(request, worker))
-                    .await
-            }
-            (LeaseVerb::Plain, None) => router.at_group_with(self, deadline, partition, request).await,
+        let request = Dispatch {
+            lease,
+            worker,
+            wait,
+            scope,
         };
+        if !queue.limit().is_set() {
+            return self.dispatch_here(request).await;
+        }
+        let router = &self.router;
+        let partition = self.dispatching_partition(queue, &router.slots());
+        // After an election, a scope would be out of date.
+        let leader_by = if request.scope.is_some() {
+            Instant::now()
+        } else {
+            router.leader_deadline()
+        };
+        let response = router.at_group_with(self, leader_by, partition, request).await;
         match response.map_err(Error::from) {
             // The dispatcher may have leased messages. Once those are released, the receive can go on. With a
             // key they stay leased, and the client's retry gets them.
@@ -240,13 +229,14 @@ impl Messages {
         Ledger::new(queue.version, queue.limit(), epoch, table.ids())
     }
 
-    async fn dispatch_here(
-        &self,
-        lease: Lease,
-        wait: Duration,
-        verb: LeaseVerb,
-        scope: Option<Scope>,
-    ) -> Result<Dispatched, Error> {
+    async fn dispatch_here(&self, request: Dispatch) -> Result<Dispatched, Error> {
+        let Dispatch {
+            lease,
+            worker,
+            wait,
+            scope,
+        } = request;
+        let scope = scope.map(|partitions| Scope::new(partitions, lease.version));
         self.router.catalog_reaches(lease.version.0).await?;
         let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
         let wanted = Wanted {
@@ -261,11 +251,7 @@ impl Messages {
                 Ok((permit, _turn)) => permit,
                 Err(outcome) => return Ok((None, outcome)),
             };
-            let request = LeaseRequest {
-                lease,
-                verb: verb.clone(),
-            };
-            if let leased @ (Some(_), _) = self.lease_granted(permit, request).await? {
+            if let leased @ (Some(_), _) = self.lease_granted(permit, lease, worker.clone()).await? {
                 return Ok(leased);
             }
         }
@@ -335,15 +321,20 @@ impl Messages {
     pub(in crate::messages) async fn lease_granted(
         &self,
         mut permit: Permit,
-        mut request: LeaseRequest,
+        mut lease: Lease,
+        worker: Recipient,
     ) -> Result<Dispatched, Error> {
         let dispatcher = Arc::clone(&permit.dispatcher);
-        request.lease.receive.messages_max = permit.count;
-        request.lease.version = permit.grant.version;
+        lease.receive.messages_max = permit.count;
+        lease.version = permit.grant.version;
         permit.leased = None;
         permit.defer = DEFER_AFTER_ERROR;
-        let to = Destination::Granted(permit.route, permit.grant);
-        let answer = Box::pin(request.send(&self.router, to)).await;
+        let request = LeaseRequest {
+            lease,
+            grant: Some(permit.grant),
+            worker,
+        };
+        let answer = Box::pin(request.send(&self.router, Target::Route(permit.route))).await;
         let (leased, messages) = match answer {
             Ok(answer) => answer,
             Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
@@ -492,9 +483,16 @@ impl Messages {
     }
 }
 
-/// A receive, with how long it may wait for a limit.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Dispatch(Lease, Duration);
+/// Asks a queue's dispatcher to lease messages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Dispatch {
+    pub(crate) lease: Lease,
+    pub(crate) worker: Recipient,
+    /// How long it may wait for a limit.
+    pub(crate) wait: Duration,
+    /// The partitions to survey. `None` stands for all.
+    pub(crate) scope: Option<BTreeSet<PartitionId>>,
+}
 
 impl AtLeader<Messages> for Dispatch {
     /// It writes only through calls of its own. Counting it as a write would make a split wait for it, and
@@ -504,36 +502,6 @@ impl AtLeader<Messages> for Dispatch {
     type Answer = Result<Dispatched, Error>;
 
     async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(Box::pin(owner.dispatch_here(self.0, self.1, LeaseVerb::Plain, None)).await)
-    }
-}
-
-/// A [`Dispatch`] for the worker with this name. Needs feature level 5.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DispatchBy(Dispatch, Box<str>);
-
-impl AtLeader<Messages> for DispatchBy {
-    const WRITES: bool = false;
-    const REPEATABLE: bool = false;
-    type Answer = Result<Dispatched, Error>;
-
-    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        let Self(Dispatch(lease, wait), worker) = self;
-        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::By(worker), None)).await)
-    }
-}
-
-/// A [`Dispatch`] for a worker that confirms starts. Needs feature level 6.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DispatchFor(Dispatch, Recipient);
-
-impl AtLeader<Messages> for DispatchFor {
-    const WRITES: bool = false;
-    const REPEATABLE: bool = false;
-    type Answer = Result<Dispatched, Error>;
-
-    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        let Self(Dispatch(lease, wait), worker) = self;
-        Ok(Box::pin(owner.dispatch_here(lease, wait, LeaseVerb::For(worker), None)).await)
+        Ok(Box::pin(owner.dispatch_here(self)).await)
     }
 }

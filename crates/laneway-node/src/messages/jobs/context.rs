@@ -7,18 +7,16 @@ use laneway_core::ids::QueueId;
 use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry};
 use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::messages::Received;
-use laneway_storage::codec;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::records::JobStatus;
 use crate::api::RequestError;
-use crate::messages::header::HEADER_NAME;
+use crate::messages::ReceivedMessage;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::Stored;
-use crate::messages::{Attribute, ReceivedMessage};
 
 /// A received message, with its job if it is one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivered {
     pub received: ReceivedMessage,
     pub job: Option<JobContext>,
@@ -30,119 +28,27 @@ pub struct JobContext {
     pub workflow: Option<WorkflowId>,
     pub step: Option<String>,
     pub progress: Option<Bytes>,
-    #[serde(skip)]
     pub chosen_id: Option<u128>,
-    #[serde(skip)]
     pub retry: JobRetry,
     /// The worker must confirm the start before it runs the job. The gateway sets it.
     #[serde(skip)]
     pub confirm_start: bool,
     /// The earlier receives by workers that did not know the job.
-    #[serde(skip)]
     pub unstarted: u32,
-    #[serde(skip)]
     pub sleeps: u32,
-    #[serde(skip)]
     pub signal: Option<Bytes>,
     /// The latest attempts in a row whose lease expired.
-    #[serde(skip)]
     pub expiries: u32,
     /// The gateway sets it.
     #[serde(skip)]
     pub is_unique: bool,
     /// The lengths of its output and of its memos.
-    #[serde(skip)]
     pub lengths: [u32; 2],
 }
 
 impl JobContext {
     pub fn reference(&self) -> JobRef {
         JobRef::new(self.id, self.chosen_id)
-    }
-}
-
-/// The type of an attribute that also has the fields of feature level 5, which no job has before.
-const DETAILED: &str = "5";
-
-/// The type of an attribute that also has the fields of feature level 7.
-const LEVEL_7: &str = "7";
-
-/// The same for feature level 8.
-const LEVEL_8: &str = "8";
-
-/// The same for feature level 9.
-const LEVEL_9: &str = "9";
-
-/// Peers of 0.4 know only the message, so its encoding carries the job as a last attribute with a reserved
-/// name.
-impl Serialize for Delivered {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Some(job) = &self.job else {
-            return self.received.serialize(serializer);
-        };
-        let mut received = self.received.clone();
-        let level_7 = (
-            job,
-            job.chosen_id,
-            job.retry,
-            job.unstarted,
-            job.sleeps,
-            &job.signal,
-        );
-        let (data_type, value) = if job.lengths != [0; 2] {
-            (LEVEL_9, codec::encode(&(level_7, job.expiries, job.lengths)))
-        } else if job.expiries > 0 {
-            (LEVEL_8, codec::encode(&(level_7, job.expiries)))
-        } else if job.unstarted > 0 || job.sleeps > 0 || job.signal.is_some() {
-            (LEVEL_7, codec::encode(&level_7))
-        } else if job.chosen_id.is_some() || job.retry != JobRetry::default() {
-            (DETAILED, codec::encode(&(job, job.chosen_id, job.retry)))
-        } else {
-            ("", codec::encode(job))
-        };
-        received.message.attributes.push(Attribute {
-            name: HEADER_NAME.to_owned(),
-            data_type: Some(data_type.to_owned()),
-            value: value.into(),
-        });
-        received.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Delivered {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut received = ReceivedMessage::deserialize(deserializer)?;
-        let attributes = &mut received.message.attributes;
-        let last = attributes.pop_if(|last| last.data_type.is_some() && last.name == HEADER_NAME);
-        let job = last.and_then(|last| {
-            let mut lengths = [0; 2];
-            let (level_7, expiries) = match last.data_type.as_deref() {
-                Some(LEVEL_9) => {
-                    let (level_7, expiries);
-                    (level_7, expiries, lengths) = codec::decode(&last.value).ok()?;
-                    (level_7, expiries)
-                }
-                Some(LEVEL_8) => codec::decode(&last.value).ok()?,
-                Some(LEVEL_7) => (codec::decode(&last.value).ok()?, 0),
-                Some(DETAILED) => {
-                    let (job, chosen_id, retry) = codec::decode(&last.value).ok()?;
-                    ((job, chosen_id, retry, 0, 0, None), 0)
-                }
-                _ => return codec::decode(&last.value).ok(),
-            };
-            let (job, chosen_id, retry, unstarted, sleeps, signal) = level_7;
-            Some(JobContext {
-                chosen_id,
-                retry,
-                unstarted,
-                sleeps,
-                signal,
-                expiries,
-                lengths,
-                ..job
-            })
-        });
-        Ok(Self { received, job })
     }
 }
 

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::errors::failed;
 use super::records::{FullJob, JobStatus, Response};
-use super::select::{ListWithArguments, Scan};
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::leader::Leader;
@@ -30,16 +29,14 @@ impl Messages {
             resume(&mut filter, cursor.as_deref())?;
             let limit = page.limit as usize;
             let grant = budget::reserve_exactly(LISTED_JOB_BYTES * u64::from(page.limit)).await?;
-            let (jobs, end) = merge(self.router.ask_all(ListJobs(filter, limit)).await?, limit);
+            let (jobs, end) = merge(self.ask_lists(filter, Scan::default(), limit).await?, limit);
             let items: Vec<JobStatus> = jobs.into_iter().map(|(_, job)| job.into()).collect();
             grant.keep(items.iter().map(JobStatus::bytes).sum());
             let next_cursor = end.map(format_cursor);
             Ok(Page { items, next_cursor })
         })
     }
-}
 
-impl Messages {
     /// Up to `limit` jobs, for which the caller has reserved memory.
     pub(super) async fn scan_jobs(
         &self,
@@ -48,8 +45,8 @@ impl Messages {
         limit: usize,
     ) -> Result<Listed<FullJob>, RequestError> {
         let share = limit / usize::from(self.router.slots().count());
-        let first = ListJobs(filter.clone(), share.max(PARTITION_JOBS_MIN).min(limit));
-        let lists = self.ask_lists(first, scan).await?;
+        let first = share.max(PARTITION_JOBS_MIN).min(limit);
+        let lists = self.ask_lists(filter.clone(), scan, first).await?;
         let head = |(jobs, end): &Listed<FullJob>| jobs.first().map(|(key, _)| *key).or(*end);
         let heads: Vec<JobKey> = lists.iter().filter_map(head).collect();
         let (mut jobs, end) = merge(lists, limit);
@@ -66,39 +63,30 @@ impl Messages {
             ..filter.clone()
         };
         let room = limit - jobs.len();
-        let second = ListJobs(rest, room.div_ceil(reached.len()));
-        let (more, stopped) = merge(self.ask_lists(second, scan).await?, room);
+        let second = room.div_ceil(reached.len());
+        let (more, stopped) = merge(self.ask_lists(rest, scan, second).await?, room);
         jobs.extend(more);
         let at_floor = floor.map(|time| end.min((time, JobId(0))));
         Ok((jobs, stopped.or(at_floor)))
     }
 
-    async fn ask_lists(&self, list: ListJobs, scan: Scan) -> Result<Vec<Listed<FullJob>>, RequestError> {
-        let (group, only_open) = (list.0.group.clone(), scan.only_open);
-        if scan.with_arguments {
-            let request = ListWithArguments {
-                list,
+    /// Up to `limit` jobs of each partition.
+    async fn ask_lists(
+        &self,
+        mut filter: JobFilter,
+        scan: Scan,
+        limit: usize,
+    ) -> Result<Vec<Listed<FullJob>>, RequestError> {
+        let group = filter.group.take();
+        self.router
+            .ask_all(ListJobs {
+                filter,
                 group,
-                only_open,
-            };
-            Box::pin(self.router.ask_all(request)).await
-        } else if let Some(group) = group {
-            let request = ListTenantJobs {
-                list,
-                group,
-                only_open,
-            };
-            Box::pin(self.router.ask_all(request)).await
-        } else if only_open {
-            Box::pin(self.router.ask_all(ListOpenJobs(list))).await
-        } else {
-            Box::pin(self.router.ask_all(list)).await
-        }
+                scan,
+                limit,
+            })
+            .await
     }
-}
-
-fn no_values(status: JobStatus) -> JobStatus {
-    JobStatus::without_values(status.job)
 }
 
 /// Narrows the filter to the jobs after the cursor.
@@ -132,66 +120,59 @@ fn merge<T>(lists: Vec<Listed<T>>, limit: usize) -> Listed<T> {
     (all, end)
 }
 
+/// What a scan asks of the partitions.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Scan {
+    pub(crate) only_open: bool,
+    /// The jobs come with the frames of their arguments, and the open ones with their progress.
+    pub(crate) with_arguments: bool,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ListJobs(pub(super) JobFilter, usize);
+pub(crate) struct ListJobs {
+    pub(crate) filter: JobFilter,
+    /// The filter's tenant, which its encoding leaves out.
+    pub(crate) group: Option<String>,
+    pub(crate) scan: Scan,
+    pub(crate) limit: usize,
+}
 
 impl AtLeader for ListJobs {
     const WRITES: bool = false;
     type Answer = Listed<FullJob>;
 
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        self.list(replicas, group, false, no_values).await
-    }
-}
-
-/// Needs feature level 8.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ListOpenJobs(ListJobs);
-
-impl AtLeader for ListOpenJobs {
-    const WRITES: bool = false;
-    type Answer = Listed<FullJob>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        self.0.list(replicas, group, true, no_values).await
-    }
-}
-
-/// Needs feature level 9.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ListTenantJobs {
-    list: ListJobs,
-    group: String,
-    only_open: bool,
-}
-
-impl AtLeader for ListTenantJobs {
-    const WRITES: bool = false;
-    type Answer = Listed<FullJob>;
-
     async fn run(mut self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        self.list.0.group = Some(self.group);
-        self.list.list(replicas, group, self.only_open, no_values).await
+        self.filter.group = self.group.take();
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        leader.sync().await?;
+        if !self.scan.with_arguments {
+            return self
+                .list(&leader, |status| JobStatus::without_values(status.job))
+                .await;
+        }
+        let only_arguments = |status: JobStatus| JobStatus {
+            arguments: status.arguments,
+            ..JobStatus::without_values(status.job)
+        };
+        leader
+            .add_arguments(self.list(&leader, only_arguments).await?)
+            .await
     }
 }
 
 impl ListJobs {
     /// `keep` drops the values of a packed job that are not wanted.
-    pub(super) async fn list(
+    async fn list(
         self,
-        replicas: &Replicas,
-        group: PartitionId,
-        only_open: bool,
+        leader: &Leader<'_>,
         keep: fn(JobStatus) -> JobStatus,
     ) -> Result<Listed<FullJob>, RequestError> {
-        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
-        leader.sync().await?;
-        let Self(filter, limit) = self.clone();
+        let (filter, limit, only_open) = (self.filter.clone(), self.limit, self.scan.only_open);
         let listed = leader.query(move |tables, now| {
             let (mut jobs, end) = if only_open {
-                tables.list_open_jobs(&self.0, self.1, now.wall)
+                tables.list_open_jobs(&self.filter, limit, now.wall)
             } else {
-                tables.list_jobs(&self.0, self.1, now.wall)
+                tables.list_jobs(&self.filter, limit, now.wall)
             };
             for (_, located) in &mut jobs {
                 if let Located::Record(job) = located {
@@ -199,7 +180,7 @@ impl ListJobs {
                 }
             }
             // The page ends where the list of the jobs in memory does, if not sooner.
-            let mut query = PackQuery::of_jobs(&self.0);
+            let mut query = PackQuery::of_jobs(&self.filter);
             query.since = end.map_or(query.since, |(time, _)| time.max(query.since));
             let scan = (!only_open).then(|| tables.packs_to_list(query, limit, now.wall));
             (jobs, end, scan.filter(|scan| !scan.is_empty()))

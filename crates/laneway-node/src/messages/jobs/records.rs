@@ -6,7 +6,6 @@ use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_core::internal::jobs::{JobDetails, JobId, JobRef, JobState, JobView, JobWait, Located, PackKey};
 use laneway_core::internal::state::value_lane;
 use laneway_core::internal::workflows::{WorkflowCommand, WorkflowRefusal};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};
@@ -23,8 +22,8 @@ use crate::routing::AtLeader;
 
 pub const RESULT_BYTES_MAX: usize = 1 << 20;
 
-/// The limit below feature level 7.
-pub(crate) const SMALL_RESULT_BYTES_MAX: usize = 64 << 10;
+/// Every read of a job reserves room for a result of this size.
+const SMALL_RESULT_BYTES_MAX: usize = 64 << 10;
 
 /// Also the limit of a signal.
 pub const PROGRESS_BYTES_MAX: usize = 4 << 10;
@@ -183,30 +182,26 @@ fn read_values<E>(
     Ok(Some(all))
 }
 
-/// A linearizable read of a job of this project. It leaves out a large result.
+/// A linearizable read of a job of this project.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadJob(pub(crate) String, pub(crate) JobId);
+pub(crate) struct ReadJob {
+    pub(crate) project: String,
+    pub(crate) id: JobId,
+    /// Otherwise a large result is left out.
+    pub(crate) with_large_result: bool,
+}
 
 impl AtLeader for ReadJob {
     const WRITES: bool = false;
-    type Answer = Option<JobStatus>;
+    type Answer = Option<FullJob>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        self.read(replicas, group, false).await
-    }
-}
-
-impl ReadJob {
-    async fn read(
-        self,
-        replicas: &Replicas,
-        group: PartitionId,
-        is_large: bool,
-    ) -> Result<Option<JobStatus>, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
-        let found = leader.read_latest_job(self.1, is_large).await?;
-        Ok(found.filter(|status| *status.job.record.project == *self.0))
+        let found = leader.read_latest_job(self.id, self.with_large_result).await?;
+        Ok(found
+            .filter(|status| *status.job.record.project == *self.project)
+            .map(Into::into))
     }
 }
 
@@ -245,32 +240,6 @@ impl Leader<'_> {
             }
             Ok(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], |all| all).await?.remove(&id),
         })
-    }
-}
-
-/// Needs feature level 5.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadFullJob(ReadJob);
-
-impl AtLeader for ReadFullJob {
-    const WRITES: bool = false;
-    type Answer = Option<FullJob>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(self.0.run(replicas, group).await?.map(Into::into))
-    }
-}
-
-/// Also reads a large result. Needs feature level 7.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadLargeJob(ReadJob);
-
-impl AtLeader for ReadLargeJob {
-    const WRITES: bool = false;
-    type Answer = Option<FullJob>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        Ok(self.0.read(replicas, group, true).await?.map(Into::into))
     }
 }
 
@@ -372,14 +341,6 @@ impl Messages {
         })
     }
 
-    pub(crate) async fn require_records(&self) -> Result<(), RequestError> {
-        Box::pin(
-            self.router
-                .require_level(FeatureLevel::RELEASE_0_4, "a job or workflow"),
-        )
-        .await
-    }
-
     /// The job with its values as they are stored.
     pub(super) async fn find_job(
         &self,
@@ -387,13 +348,12 @@ impl Messages {
         id: JobId,
         with_large_result: bool,
     ) -> Result<Option<JobStatus>, RequestError> {
-        let read = ReadJob(project.to_owned(), id);
-        let found = if with_large_result {
-            self.router.at_slot(id.slot(), ReadLargeJob(read)).await?
-        } else {
-            self.router.at_slot(id.slot(), ReadFullJob(read)).await?
+        let read = ReadJob {
+            project: project.to_owned(),
+            id,
+            with_large_result,
         };
-        Ok(found.map(Into::into))
+        Ok(self.router.at_slot(id.slot(), read).await?.map(Into::into))
     }
 
     pub(crate) async fn read_job(&self, project: &str, id: JobId) -> Result<JobStatus, RequestError> {

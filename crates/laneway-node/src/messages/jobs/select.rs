@@ -3,15 +3,12 @@
 
 pub(crate) mod bodies;
 
-use laneway_core::ids::PartitionId;
 use laneway_core::internal::jobs::{JobFilter, JobKey, JobState, JobView, Listed};
-use laneway_replica::Replicas;
-use serde::{Deserialize, Serialize};
 
 use self::bodies::{Candidate, Matches};
 use super::arguments::ArgumentsPart;
 use super::errors::failed;
-use super::list::{LISTED_JOB_BYTES, ListJobs, format_cursor, resume};
+use super::list::{LISTED_JOB_BYTES, Scan, format_cursor, resume};
 use super::log::{self, LOG_BYTES_MAX};
 use super::records::{FullJob, JobStatus, PROGRESS_BYTES_MAX, Response};
 use super::request::ARGUMENT_BYTES_MAX;
@@ -20,7 +17,6 @@ use crate::api::{ErrorCode, RequestError};
 use crate::budget::{self, Grant};
 use crate::messages::leader::Leader;
 use crate::messages::{Messages, PageRequest, validate};
-use crate::routing::AtLeader;
 
 /// Jobs that one scan reads. It reads fewer while memory is short.
 const SCAN_JOBS_MIN: u64 = 32;
@@ -31,13 +27,6 @@ const PAGE_SCANS_MAX: usize = 10;
 
 /// The arguments are read with the log, which shares their frame.
 const VALUE_BYTES: u64 = (ARGUMENT_BYTES_MAX + LOG_BYTES_MAX + PROGRESS_BYTES_MAX) as u64;
-
-/// What a scan asks of the partitions.
-#[derive(Clone, Copy)]
-pub(super) struct Scan {
-    pub(super) only_open: bool,
-    pub(super) with_arguments: bool,
-}
 
 #[derive(Clone, Debug)]
 pub struct JobSelection {
@@ -258,29 +247,12 @@ fn bytes_of(candidates: &[Candidate]) -> u64 {
     candidates.iter().map(|it| it.status.bytes()).sum()
 }
 
-/// A listing with the frames of the arguments, and the progress of open jobs. Needs feature level 9.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ListWithArguments {
-    pub(super) list: ListJobs,
-    pub(super) group: Option<String>,
-    pub(super) only_open: bool,
-}
-
-impl AtLeader for ListWithArguments {
-    const WRITES: bool = false;
-    type Answer = Listed<FullJob>;
-
-    async fn run(mut self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let only_arguments = |status: JobStatus| JobStatus {
-            arguments: status.arguments,
-            ..JobStatus::without_values(status.job)
-        };
-        self.list.0.group = self.group;
-        let (listed, end) = self
-            .list
-            .list(replicas, group, self.only_open, only_arguments)
-            .await?;
-        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+impl Leader<'_> {
+    /// Adds to a listing the frames of the arguments, and the progress of open jobs.
+    pub(super) async fn add_arguments(
+        &self,
+        (listed, end): Listed<FullJob>,
+    ) -> Result<Listed<FullJob>, RequestError> {
         let (mut jobs, mut keys, mut unread) = (Vec::new(), Vec::new(), Vec::new());
         for (key, job) in listed {
             let mut status = JobStatus::from(job);
@@ -293,12 +265,12 @@ impl AtLeader for ListWithArguments {
             keys.push(key);
             unread.push(status.job);
         }
-        match leader.with_values(unread.clone(), u64::MAX, true).await {
+        match self.with_values(unread.clone(), u64::MAX, true).await {
             // A frame was replaced meanwhile. That happens to some of many running jobs at any time, so each
             // job is read again by itself.
             Err(error) if error.is(ErrorCode::Retry) => {
                 for (key, job) in keys.into_iter().zip(unread) {
-                    let status = leader.reread(job).await?;
+                    let status = self.reread(job).await?;
                     jobs.extend(status.map(|status| (key, status.into())));
                 }
             }
@@ -307,9 +279,7 @@ impl AtLeader for ListWithArguments {
         jobs.sort_unstable_by_key(|(key, _)| std::cmp::Reverse(*key));
         Ok((jobs, end))
     }
-}
 
-impl Leader<'_> {
     /// The job as it was listed, with its present values. `None` if it has been deleted.
     async fn reread(&self, job: JobView) -> Result<Option<JobStatus>, RequestError> {
         let present = match self.with_values(vec![job.clone()], u64::MAX, true).await {

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::Confirms;
+use laneway_core::internal::jobs::{Confirms, Recipient};
 
 use crate::messages::controls::dispatch::{Outcome, Permit};
 use crate::messages::header::Header;
 use crate::messages::jobs::context::Delivered;
-use crate::messages::lease::Lease;
-use crate::messages::lease_request::{Destination, LeaseRequest, LeaseVerb};
+use crate::messages::lease::{Lease, LeaseRequest};
 use crate::messages::outgoing::name_in;
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{RouteError, Target};
@@ -39,29 +38,27 @@ impl Batch {
     pub(super) async fn fill(
         mut self,
         source: Source,
-        verb: LeaseVerb,
+        worker: Recipient,
     ) -> Result<(Option<Self>, Option<Outcome>), RouteError<Error>> {
-        let confirms = match &verb {
-            LeaseVerb::For(worker) => worker.confirms.clone(),
-            LeaseVerb::Plain | LeaseVerb::By(_) => Confirms::Nothing,
-        };
-        let request = LeaseRequest {
-            lease: self.lease,
-            verb,
-        };
+        let (lease, confirms) = (self.lease, worker.confirms.clone());
         let (leased, outcome) = match source {
             Source::Partition(target) => {
-                let answer = request.send(&self.owner.router, Destination::Free(target)).await;
+                let request = LeaseRequest {
+                    lease,
+                    grant: None,
+                    worker,
+                };
+                let answer = request.send(&self.owner.router, target).await;
                 let (_, leased) = answer.map_err(|error| error.map(|error| self.failed(error.into())))?;
                 (leased?, None)
             }
             Source::Granted(permit) => {
-                let dispatched = Box::pin(self.owner.lease_granted(*permit, request)).await;
+                let dispatched = Box::pin(self.owner.lease_granted(*permit, lease, worker)).await;
                 let (leased, outcome) = dispatched.map_err(|error| self.failed(error))?;
                 (leased, Some(outcome))
             }
             Source::Dispatcher(wait, hint) => {
-                let dispatched = Box::pin(self.owner.dispatch(&self.queue, request, wait, hint)).await;
+                let dispatched = Box::pin(self.owner.dispatch(&self.queue, lease, worker, wait, hint)).await;
                 let (leased, outcome) = dispatched.map_err(|error| self.failed(error))?;
                 (leased, Some(outcome))
             }

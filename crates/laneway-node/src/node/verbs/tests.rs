@@ -143,13 +143,13 @@ fn cut_lengthened_or_flipped_messages_are_refused_or_harmless() {
 }
 
 #[tokio::test]
-async fn unknown_verbs_are_refused() {
+async fn unknown_and_retired_verbs_are_refused() {
     assert!(matches!(open_request(Bytes::new()), Err(WireError::Short)));
     let dir = tempfile::tempdir().unwrap();
     let (node, _) = crate::Node::start(NodeOptions::new(dir.path().into()))
         .await
         .unwrap();
-    for verb in [0, ESCAPE] {
+    for &verb in [0, ESCAPE].iter().chain(RETIRED) {
         let refused = dispatch(&node.inner, 2, Bytes::from(vec![verb, 0, 0])).await;
         assert_eq!(refused, Err(WireError::Verb(verb).to_string()));
     }
@@ -162,31 +162,33 @@ async fn unknown_verbs_are_refused() {
 }
 
 #[cfg(debug_assertions)]
-async fn start_at_level_2(dir: &tempfile::TempDir) -> crate::Node {
+async fn start_at_floor(dir: &tempfile::TempDir) -> crate::Node {
     let mut settings = crate::NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::SCALE_OUT;
+    settings.feature_level_max = FeatureLevel::FLOOR;
     let options = NodeOptions::new(dir.path().into());
     crate::Node::start_with(options, settings).await.unwrap().0
 }
 
 #[cfg(debug_assertions)]
 #[tokio::test]
-#[should_panic(expected = "verb 245 needs feature level 3")]
+#[should_panic(expected = "verb 178 needs feature level 10")]
 async fn local_call_above_the_level_panics() {
     let dir = tempfile::tempdir().unwrap();
-    let node = start_at_level_2(&dir).await;
-    drop(node.inner.router.ask_all(state::listing::CountState).await);
+    let node = start_at_floor(&dir).await;
+    let nothing = laneway_storage::codec::encode(&Vec::<u128>::new());
+    let request: messages::jobs::find::FindAllChosen = laneway_storage::codec::decode(&nothing).unwrap();
+    drop(node.inner.router.ask_all(request).await);
 }
 
 #[cfg(debug_assertions)]
 #[tokio::test]
-#[should_panic(expected = "verb 204 needs feature level 6")]
+#[should_panic(expected = "verb 178 needs feature level 10")]
 async fn received_call_above_the_level_panics() {
     let dir = tempfile::tempdir().unwrap();
-    let node = start_at_level_2(&dir).await;
+    let node = start_at_floor(&dir).await;
     for verb in [
         encryption::ListMasterKeys::NUMBER,
-        cluster::load::ReadLoad::NUMBER,
+        messages::jobs::find::FindAllChosen::NUMBER,
     ] {
         dispatch(&node.inner, 2, vec![verb].into()).await.unwrap();
     }
@@ -202,7 +204,7 @@ pub(super) fn recode<R: AtNode>([request, response]: [Bytes; 2]) -> Result<[Byte
     ])
 }
 
-fn from_hex(text: &str) -> Bytes {
+pub(in crate::node) fn from_hex(text: &str) -> Bytes {
     let byte = |at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).unwrap();
     (0..text.len() / 2).map(byte).collect()
 }
@@ -216,6 +218,9 @@ fn every_call_to_a_node_keeps_its_golden_bytes() {
     for line in lines {
         let (call, response) = line.split_once(' ').unwrap();
         let (call, response) = (from_hex(call), from_hex(response));
+        if RETIRED.contains(&call[0]) {
+            continue;
+        }
         let (verb, recode) = AT_NODE.iter().find(|(verb, _)| *verb == call[0]).expect(line);
         let recorded = [call.slice(1..), response];
         assert_eq!(recode(recorded.clone()), Ok(recorded), "{line}");
@@ -228,21 +233,38 @@ fn every_call_to_a_node_keeps_its_golden_bytes() {
     );
 }
 
+#[derive(serde::Serialize, serde::Deserialize)]
+struct NewCall;
+
+impl Verb for NewCall {
+    const NUMBER: u8 = 0;
+    const LEVEL: FeatureLevel = FeatureLevel::LATEST;
+}
+
+impl AtNode for NewCall {
+    type Host = ();
+    type Answer = ();
+
+    async fn run(self, (): &(), _: u16) -> Result<(), String> {
+        Ok(())
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn call_to_a_node_is_not_made_below_its_level() {
     let mut cluster = TestCluster::new(2, |options| options.partitions = 1);
     for at in 0..2 {
         let mut settings = crate::NodeSettings::default();
-        settings.feature_level_max = FeatureLevel::RELEASE_0_5;
+        settings.feature_level_max = FeatureLevel::FLOOR;
         let node = cluster.try_start_with(at, cluster.options(at), settings).await;
         cluster.nodes[at] = Some(node.unwrap());
     }
     cluster.ready().await;
     let router = &cluster.node(0).inner.router;
-    assert_eq!(router.learn_level().await, Ok(FeatureLevel::RELEASE_0_5));
+    assert_eq!(router.learn_level().await, Ok(FeatureLevel::FLOOR));
     let within = Duration::from_secs(1);
-    let refused = router.ask_node(2, within, &cluster::load::ReadLoad).await;
-    assert_eq!(refused.unwrap_err(), AskError::Level(FeatureLevel::RELEASE_0_6));
+    let refused = router.ask_node(2, within, &NewCall).await;
+    assert_eq!(refused.unwrap_err(), AskError::Level(FeatureLevel::LATEST));
 
     let usage = router
         .ask_nodes(vec![2, 3], within, &crate::inspect::nodes::ReadUsage)

@@ -8,14 +8,10 @@ use std::collections::BTreeSet;
 use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_core::internal::controls::Flag;
 use laneway_replica::ready::{Consumer, ReadyKey};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Dispatch, Dispatched, SURVEY_AGE_MAX};
-use crate::api::RequestError;
-use crate::messages::lease_request::LeaseVerb;
-use crate::messages::{Error, Messages, Queue};
-use crate::routing::AtLeader;
+use super::SURVEY_AGE_MAX;
+use crate::messages::{Messages, Queue};
 use crate::waiting::{REPORT_AFTER, ROUND_TRIP_MAX};
 
 // A higher priority is noticed within 100 ms. Its report may wait for an earlier notice, and then the report,
@@ -40,7 +36,7 @@ impl Scope {
         self.version == queue.version && self.chosen.elapsed() <= SURVEY_AGE_MAX
     }
 
-    fn new(partitions: BTreeSet<PartitionId>, version: CatalogVersion) -> Self {
+    pub(super) fn new(partitions: BTreeSet<PartitionId>, version: CatalogVersion) -> Self {
         Self {
             partitions,
             version,
@@ -52,7 +48,7 @@ impl Scope {
 
 impl Messages {
     /// The scope for a receive that expects messages in `hint`. `None` stands for all partitions.
-    pub(super) fn scope(&self, queue: &Queue, hint: PartitionId) -> Option<Scope> {
+    pub(super) fn scope(&self, queue: &Queue, hint: PartitionId) -> Option<BTreeSet<PartitionId>> {
         self.router.peers.as_ref()?;
         let key = ReadyKey {
             consumer: Consumer::Messages,
@@ -63,26 +59,6 @@ impl Messages {
         if queue.has(Flag::Priorities) {
             partitions.extend(self.waiters.maybe_waiting(key.queue));
         }
-        Some(Scope::new(partitions, queue.version))
-    }
-}
-
-/// A [`Dispatch`] with its gateway's scope. Needs feature level 9.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DispatchAmong(
-    pub(super) Dispatch,
-    pub(super) LeaseVerb,
-    pub(super) BTreeSet<PartitionId>,
-);
-
-impl AtLeader<Messages> for DispatchAmong {
-    const WRITES: bool = false;
-    const REPEATABLE: bool = false;
-    type Answer = Result<Dispatched, Error>;
-
-    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
-        let Self(Dispatch(lease, wait), verb, partitions) = self;
-        let scope = Scope::new(partitions, lease.version);
-        Ok(Box::pin(owner.dispatch_here(lease, wait, verb, Some(scope))).await)
+        Some(partitions)
     }
 }
