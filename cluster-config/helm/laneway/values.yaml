@@ -1,7 +1,7 @@
 image:
   # Required: the repository that you pushed cluster-config/Dockerfile to.
   repository: ""
-  # Defaults to the chart's appVersion. To return to an older release use `helm rollback`, because the probes differ.
+  # Defaults to the chart's appVersion. To return to the previous release, use `helm rollback`.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []

@@ -5,7 +5,6 @@
 //! - `try_api(target)`: the same, but a failure gives `none`.
 //! - `api_if_allowed(target)`: the same, but only a 403 gives `none`.
 //! - `api_if_found(target)`: the same, but only a 404 gives `none`.
-//! - `api_if_supported(target)`: the same, but only a 409 gives `none`, as below the route's feature level.
 //! - `failure(target)`: the `status` and `message` with which a GET fails, or `none`.
 //! - `celery_result(id)`: what a Celery task has stored, or `none`.
 //! - `missing_partitions()`: the partitions that the responses so far have left out.
@@ -77,7 +76,7 @@ impl View {
                 response => response.map(Some).map_err(abort),
             })
         };
-        let [api_if_allowed, api_if_found, api_if_supported] = [403, 404, 409].map(none_on);
+        let [api_if_allowed, api_if_found] = [403, 404].map(none_on);
         let context = context! {
             view => self.0,
             query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
@@ -90,7 +89,6 @@ impl View {
             }),
             api_if_allowed,
             api_if_found,
-            api_if_supported,
             celery_result => Value::from_function(move |id: &str| celery::find_result(&results, id)),
             missing_partitions => Value::from_function(move || Value::from_iter(api.missing_partitions())),
         };
@@ -164,24 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn jobs_view_says_what_it_lacks() {
-        for (permission, query, sentence) in [
-            ("peek", "", "needs feature level 5"),
-            ("send", "", "needs feature level 5"),
-            ("send", "tab=list", "needs the permission to peek"),
-        ] {
-            let html = View("jobs").render(query, move |target| {
-                let me = format!(r#"{{"permissions":["{permission}"]}}"#);
-                let (status, body) = match target.split('?').next() {
-                    Some("/v1/me") => (200, &*me),
-                    Some("/v1/overview/queues") => (200, r#"{"total":1,"queues":[{"name":"shop"}]}"#),
-                    _ => (409, "{}"),
-                };
-                let body = body.into();
-                Some(ApiResponse { status, body })
-            });
-            assert!(html.unwrap().contains(sentence), "{permission} {query}");
-        }
+    fn jobs_view_says_that_a_list_needs_the_permission_to_peek() {
+        let html = View("jobs").render("tab=list", |target| {
+            let body = r#"{"permissions":["send"]}"#.into();
+            (target == "/v1/me").then_some(ApiResponse { status: 200, body })
+        });
+        assert!(html.unwrap().contains("needs the permission to peek"));
     }
 
     #[test]

@@ -13,7 +13,7 @@
 {{- $generated := genCA (printf "%s-ca" $name) 3650 }}
 {{- $ca = dict "ca.crt" (b64enc $generated.Cert) "ca.key" (b64enc $generated.Key) }}
 {{- end }}
-{{- /* Charts before 0.7 dropped the CA's key, and an operator may have put in a certificate of another CA. */}}
+{{- /* The CA's key may be missing, and an operator may have put in a certificate of another CA. */}}
 {{- $canSign := and $ca (or (not $tls) (eq (get $tls "ca.crt") (get $ca "ca.crt"))) }}
 {{- if ne $inputs (dig "metadata" "annotations" "laneway/inputs" "" $installed) }}
 {{- if $canSign }}

@@ -39,7 +39,7 @@ async fn a_message_says_why_it_waits() {
             ("queue?queue=jobs", "Messages of a higher priority go first."),
             ("queue?queue=jobs", "It is not due yet."),
             ("queue?queue=jobs&tab=limits", ">Throttling<"),
-            ("queue?queue=jobs&tab=jobs", ">Priority 9<"),
+            ("queue?queue=jobs&tab=limits", ">Priority 9<"),
         ],
     )
     .await;
@@ -150,7 +150,7 @@ async fn a_read_only_key_is_offered_no_change() {
     }
     for (view, shown, control) in [
         ("queue?queue=q", "It is not due yet", "Cancel message"),
-        ("queue?queue=q&tab=jobs", "Scheduled for later", "Edit limits"),
+        ("queue?queue=q&tab=limits", "Scheduled for later", "Edit limits"),
         ("schedules", "Every 1d", "Run now"),
         ("topic?topic=t", "All messages", "Unsubscribe"),
     ] {
