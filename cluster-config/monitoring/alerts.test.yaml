@@ -29,14 +29,12 @@ tests:
         values: 46x25
       - series: laneway_memory_bytes{instance="b", kind="responses"}
         values: 90x25
-      - series: laneway_memory_bytes_max{instance="a"}
-        values: 100x25
-      - series: laneway_memory_bytes_max{instance="b"}
-        values: 100x25
+      - series: laneway_memory_stored_bytes_max{instance="a"}
+        values: 50x25
+      - series: laneway_memory_stored_bytes_max{instance="b"}
+        values: 50x25
       - series: laneway_memory_bytes{instance="c", kind="partitions"}
         values: 60x25
-      - series: laneway_memory_bytes_max{instance="c"}
-        values: 100x25
       - series: laneway_memory_stored_bytes_max{instance="c"}
         values: 75x25
       # 14 days and 10 minutes after the test's start.

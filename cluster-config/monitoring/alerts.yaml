@@ -114,8 +114,7 @@ groups:
           summary: "WAL syncs on {{ $labels.instance }} take over 100 ms at p99."
           runbook_url: docs/operations.md#lanewaydiskslow
       - alert: LanewayMemoryNearlyFull
-        # A node of release 0.4 lacks the first metric, and gives stored state half of the second.
-        expr: sum without (kind) (laneway_memory_bytes{kind=~"catalog|partitions|topics"}) / (laneway_memory_stored_bytes_max or laneway_memory_bytes_max / 2) > 0.9
+        expr: sum without (kind) (laneway_memory_bytes{kind=~"catalog|partitions|topics"}) / laneway_memory_stored_bytes_max > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -142,6 +141,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot load its new certificate files."
           runbook_url: docs/operations.md#lanewaycertificatereloadfailed
+      - alert: LanewayUpgradeUnfinished
+        # The lowest offer, so that one node with feature_level_max keeps it quiet. A week leaves time to roll back.
+        expr: min without (instance, pod) (laneway_feature_level_max) > max without (instance, pod) (laneway_feature_level)
+        for: 7d
+        labels: { severity: warning }
+        annotations:
+          summary: "All nodes were upgraded over a week ago. Run laneway ctl cluster finalize to enable the new features."
+          runbook_url: docs/operations.md#lanewayupgradeunfinished
       # Series gain the label "partial" while partitions are down. Dropping it keeps an alert firing through an outage.
       # Several nodes may report the same queue, so "instance" is dropped too.
       - alert: LanewayConsumersBehind

@@ -99,6 +99,7 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
         body.large_histories = large_histories(warnings.large_histories, call.caller());
         body.full_nodes = warnings.full_nodes.into_iter().map(full_node).collect();
         body.down_nodes = call.gateway.node.silent_members();
+        body.finalize_due = call.gateway.node.is_finalize_due();
         let archive = call.gateway.node.archive();
         body.archive = archive
             .is_configured()
@@ -291,7 +292,7 @@ fn report(queue: QueueReport) -> wire::QueueReport {
 
 /// Why a queue needs attention, most urgent first.
 fn reasons(queue: &QueueReport) -> Vec<AttentionReason> {
-    let (summary, unsettled) = (&queue.summary, queue.unsettled.unwrap_or_default());
+    let (summary, unsettled) = (&queue.summary, queue.unsettled);
     let is_old = summary.depth.oldest_age_ms > ATTENTION_AGE_MS
         || unsettled.oldest_age_ms > ATTENTION_UNSETTLED_AGE_MS;
     // Messages are meant to wait in a dead-letter queue, and their source already reports them.
@@ -334,10 +335,10 @@ mod tests {
                     dead_letter_queue: None,
                     is_dead_letter_queue,
                 },
-                unsettled: Some(Unsettled {
+                unsettled: Unsettled {
                     oldest_age_ms: unsettled_age_ms,
                     stuck_lanes: 0,
-                }),
+                },
                 failing_webhooks: 0,
             })
         };

@@ -133,16 +133,7 @@ pub(super) async fn answer(
     yes: bool,
 ) -> Result<String> {
     let change = match command {
-        ClusterCommand::Status => {
-            let cluster = client.cluster().await?;
-            let report = shown(json, &cluster, status)?;
-            return match cluster.groups.iter().find(|group| leader(group).is_none()) {
-                Some(group) => {
-                    fail_after_printing(&report, &format!("partition {} is unavailable", group.partition))
-                }
-                None => Ok(report),
-            };
-        }
+        ClusterCommand::Status => return show_status(client, json).await,
         ClusterCommand::Operations => return operations::list(client, json).await,
         ClusterCommand::Cancel(args) => {
             return args
@@ -182,6 +173,23 @@ pub(super) async fn answer(
         }
     };
     run_change(client, change, json).await
+}
+
+async fn show_status(client: &Client, json: bool) -> Result<String> {
+    let cluster = client.cluster().await?;
+    let mut report = shown(json, &cluster, status)?;
+    if let Some(group) = cluster.groups.iter().find(|group| leader(group).is_none()) {
+        return fail_after_printing(&report, &format!("partition {} is unavailable", group.partition));
+    }
+    // Asking a member that is down would delay the report, and a failure to ask must not spoil it.
+    if !json
+        && cluster.nodes.iter().all(|node| node.connected)
+        && let Ok(features) = client.features().await
+        && super::upgrade::is_finalize_due(&features)
+    {
+        let _ = writeln!(report, "\n{}", super::upgrade::FINALIZE_DUE);
+    }
+    Ok(report)
 }
 
 async fn run_change(client: &Client, change: ClusterChange, json: bool) -> Result<String> {

@@ -15,6 +15,7 @@ use laneway_client::wire::queues::PausedGroup;
 
 use super::shown;
 use super::table::Table;
+use super::upgrade::FINALIZE_DUE;
 
 #[derive(Debug, Args)]
 pub(super) struct OverviewArgs {
@@ -78,6 +79,9 @@ fn summary(overview: &OverviewReport) -> String {
             totals,
             "\nnode {node} does not respond: start it, or see laneway ctl cluster status"
         );
+    }
+    if overview.finalize_due {
+        let _ = write!(totals, "\n{FINALIZE_DUE}");
     }
     if let Some(warning) = overview.archive.as_ref().and_then(super::archive::warning) {
         let _ = write!(totals, "\n{warning}");

@@ -7,6 +7,9 @@ use laneway_client::wire::FeaturesResponse;
 use super::shown;
 use super::table::Table;
 
+pub(super) const FINALIZE_DUE: &str =
+    "all nodes are upgraded; laneway ctl cluster finalize enables the new features and ends rollback";
+
 pub(super) async fn features(client: &Client, json: bool) -> Result<String> {
     shown(json, &client.features().await?, describe)
 }
@@ -19,6 +22,12 @@ pub(super) async fn finalize(client: &Client, json: bool) -> Result<String> {
             done.level
         )
     })
+}
+
+/// Whether every member offers a level above the cluster's.
+pub(super) fn is_finalize_due(features: &FeaturesResponse) -> bool {
+    let lowest_offer = features.nodes.iter().map(|node| node.level_max).min().flatten();
+    lowest_offer > Some(features.level)
 }
 
 fn describe(features: &FeaturesResponse) -> String {
@@ -41,8 +50,8 @@ fn describe(features: &FeaturesResponse) -> String {
         "some nodes did not respond"
     } else if nodes.iter().any(|node| node.level_max != nodes[0].level_max) {
         "some nodes are not upgraded yet"
-    } else if nodes.iter().any(|node| node.level_max > Some(*level)) {
-        "all nodes are upgraded; laneway ctl cluster finalize enables the new features and ends rollback"
+    } else if is_finalize_due(features) {
+        FINALIZE_DUE
     } else {
         "finalized"
     };

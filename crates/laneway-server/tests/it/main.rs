@@ -86,6 +86,7 @@ mod stuck_lanes;
 mod tls;
 mod topics;
 mod tyo;
+mod unfinished_upgrade;
 mod webhooks;
 mod zones;
 

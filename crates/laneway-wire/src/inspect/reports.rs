@@ -1,4 +1,4 @@
-//! What is stuck, why a queue needs attention, and its history. Some types extend a released one, and keep
+//! What is stuck, why a queue needs attention, and its history. Some types extend a smaller one, and keep
 //! its schema's name.
 
 use schemars::JsonSchema;
@@ -8,7 +8,7 @@ use super::{GroupLag, Load, QueueSummary, TimelinePoint};
 use crate::archive::ArchiveStatus;
 use crate::queues::Rate;
 
-/// The figures that show a lack of progress. Both are null below feature level 3.
+/// The figures that show a lack of progress.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -142,6 +142,10 @@ pub struct OverviewReport {
     /// The members that do not respond to this node. Needs the monitor permission. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub down_nodes: Vec<u16>,
+    /// Whether every member is upgraded, but the upgrade is not finalized. Needs the monitor permission.
+    /// Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub finalize_due: bool,
     /// The archive's status. Needs the monitor permission. Absent if no archive is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
@@ -274,7 +278,7 @@ pub struct QueueHistory {
     /// Oldest first, about 30 seconds apart in the last hour and 15 minutes before it. The last one is of
     /// now.
     pub points: Vec<HistoryPoint>,
-    /// Oldest first. Empty for a lane queue, and below feature level 5.
+    /// Oldest first. Empty for a lane queue.
     #[serde(default)]
     pub throughput: Vec<QueueRates>,
     /// With `window`, the times that the points or rates lack. Absent if there are none.

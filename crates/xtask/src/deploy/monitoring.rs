@@ -34,6 +34,7 @@ pub(super) fn lint(scratch: &Path) -> Result<()> {
         ("check config", dir.join("prometheus.yaml")),
         ("check config --syntax-only", dir.join("prometheus-tls.yaml")),
         ("test rules", dir.join("alerts.test.yaml")),
+        ("test rules", dir.join("slow-alerts.test.yaml")),
         ("check rules", queries),
     ] {
         output(repo::command("promtool").args(args.split(' ')).arg(file))?;
