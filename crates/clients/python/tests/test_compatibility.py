@@ -44,6 +44,29 @@ def test_values_that_an_earlier_release_pickled_are_whole():
     assert pickle.loads(pickle.dumps(current)) == current
 
 
+@pytest.mark.parametrize(
+    ("module", "names"),
+    {
+        "_errors": "DeadLetter JobError LanewayError RetryAfter SendManyError",
+        "_failures": "Failure",
+        "_follow": "JobEvent",
+        "_jobs": "KeyLimits Limits Rate",
+        "_kv": "Entry Written",
+        "_message": "FailedMessage Flag Message Sent",
+        "_middleware": "Outgoing",
+        "_outbox": "JobStatement",
+        "_request": "Request",
+        "_retries": "Backoff",
+        "_timers": "Timer",
+        "_worker.attempt": "Attempt",
+        "_workflows": "JobCall",
+    }.items(),
+)
+def test_a_class_of_values_is_found_where_release_0_9_pickled_it(module, names):
+    for name in names.split():
+        assert pickle.loads(f"claneway.{module}\n{name}\n.".encode()).__name__ == name
+
+
 def test_a_message_that_an_earlier_release_pickled_is_whole():
     message = pickle.loads(MESSAGE_PICKLE)
     assert (message.data, message.id, message.attempt, message.attributes) == ([1], "m", 2, {"a": "b"})

@@ -276,7 +276,7 @@ def test_a_delivery_that_a_silent_node_has_lost_comes_from_another(nodes, patien
         request.forward()
         nodes[0].thawed.wait()
 
-    nodes[0].respond = lose_response
+    nodes[0].respond = lambda each: each.forward() if each.path == "/health" else lose_response(each)
     with queue.working(handled.append, lease_seconds=600):
         wait_until(lambda: handled and len(nodes[1].seen("/receive", "/pop")) > 1)
     [lost], [first, second, *_] = (node.seen("/receive", "/pop") for node in nodes)

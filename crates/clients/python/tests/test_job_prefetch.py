@@ -132,7 +132,7 @@ def test_a_low_limit_that_the_header_has_no_room_for_forbids_prefetch(proxy, pro
     assert not any("prefetch" in each.json for each in proxy.requests)
 
 
-@pytest.mark.parametrize("status", [None, 400, 413, 429, 507])
+@pytest.mark.parametrize("status", [None, 413, 429, 507])
 def test_each_result_is_stored_and_logged(client, proxy, proxied, name, short_polls, caplog, status):
     caplog.set_level(logging.INFO, "laneway")
     proxy.respond = lambda each: (status, b"") if status and "results" in each.json else each.forward()

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from laneway import AsyncClient, AsyncLaneQueue, AsyncWorker, Client, _command
+from laneway import AsyncClient, AsyncLaneQueue, AsyncWorker, Client
 from laneway._async import LaneQueueSettings, MessageQueueSettings
+from laneway._command import main as command
 from laneway._jobs.functions import JobOptions
 from laneway._kv import AsyncKv, IncrOptions, PutOptions
 from laneway._locks import AsyncLock
@@ -73,9 +74,9 @@ def test_the_table_has_the_options_of_other_calls():
 
 def test_the_table_has_each_flag_of_the_worker_command():
     parser = argparse.ArgumentParser()
-    _command.add_flags(parser)
+    command.add_flags(parser)
     args = parser.parse_args([])
-    defaults = vars(args) | {"concurrency": _command._options(args)["concurrency"]}
+    defaults = vars(args) | {"concurrency": command._options(args)["concurrency"]}
     listed = {
         flag.split()[0]: int(default) if default.isdigit() else None
         for flag, default, effect in rows("Worker command flags")

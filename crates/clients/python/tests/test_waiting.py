@@ -47,8 +47,8 @@ def is_poll(request):
 @pytest.mark.parametrize("urls", [["a"], ["a", "b"]])
 def test_a_poll_is_probed_only_when_its_heartbeats_stop(urls, monkeypatch):
     loop, probes = SkippingLoop(), []
-    for module in ("_nodes", "_one_address"):
-        monkeypatch.setattr(f"laneway.{module}.monotonic", loop.time)
+    for module in ("nodes", "one_address"):
+        monkeypatch.setattr(f"laneway._transport.{module}.monotonic", loop.time)
 
     async def probe(_):
         probes.append(loop.now)

@@ -30,7 +30,9 @@ from ._failures import Failure
 from ._follow import JobEvent
 from ._groups import AsyncGroup
 from ._jobs.blocking import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
+from ._jobs.calls import JobCall
 from ._jobs.functions import AsyncJob, AsyncJobFunction
+from ._jobs.handles import AsyncJobHandle
 from ._jobs.log import JobLogHandler
 from ._kv import AsyncKv, Entry, Written
 from ._limits import KeyLimits, Limits, Rate
@@ -47,7 +49,7 @@ from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
 from ._webhook import verify_webhook
 from ._worker import AsyncWorker
-from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobCall
+from ._workflows import AsyncWorkflow, AsyncWorkflowHandle
 
 __all__ = [
     "AsyncClient",

@@ -7,15 +7,17 @@ import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
 
-from . import _dead_letters, _durations, _handlers, _json, _limits, _lookup, _middleware, _workflows
+from . import _dead_letters, _durations, _handlers, _json, _limits, _lookup, _middleware
 from ._errors import LanewayError, NotFoundError
 from ._groups import AsyncGroup
 from ._jobs import queues as job_queues
 from ._jobs.functions import AsyncJob, AsyncJobFunction, Declared, JobOptions, RetryOptions
+from ._jobs.handles import AsyncJobHandle, JobState, list_page
 from ._jobs.queues import RETENTION_MAX
 from ._jobs.worker import JobRunner
 from ._kv import AsyncKv
@@ -32,6 +34,7 @@ from ._send import (
     LaneSendOptions,
     MessageSendOptions,
     check_names,
+    encode_due,
     encode_message,
     encode_push,
     message_item,
@@ -50,7 +53,7 @@ from ._worker.lane_source import LaneSource
 from ._worker.message_source import MessageSource
 from ._worker.outcomes import check_handler
 from ._worker.source import Source
-from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobState, WorkflowOptions
+from ._workflows import AsyncWorkflow, AsyncWorkflowHandle, WorkflowOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -224,7 +227,7 @@ class AsyncClient:
         """The `status` of each job that the broker keeps, newest first. `since` is a time or an age."""
         cursor: str | None = ""
         while cursor is not None:
-            jobs, cursor = await _workflows.list_page(self._transport, queue, name, state, since, cursor)
+            jobs, cursor = await list_page(self._transport, queue, name, state, since, cursor)
             for job in jobs:
                 yield job
 
@@ -334,7 +337,7 @@ class AsyncClient:
 
     def _job_producer(self, queue: str) -> Producer:
         producer = self._producer(MessageProducer, queue)
-        producer.create_queue = producer.create_queue or self.message_queue(queue)._create_for_jobs
+        producer.create_queue = producer.create_queue or partial(job_queues.ensure, self._transport, queue)
         return producer
 
     def _start_handler(self, handler: AsyncHandler) -> StartHandler:
@@ -573,7 +576,7 @@ class AsyncMessageQueue(BaseMessageQueue):
     ) -> str:
         """Moves a waiting message to another time, and returns that in RFC 3339."""
         # The message may be delivered between two attempts.
-        path, body = f"{self._path}/messages/{escape(id)}", _limits.due(delay, deliver_at)
+        path, body = f"{self._path}/messages/{escape(id)}", encode_due(delay, deliver_at)
         return str((await self._transport.call("PATCH", path, body, is_idempotent=False))["deliverAt"])
 
     async def work(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> None:
@@ -765,11 +768,11 @@ class AsyncMessageQueue(BaseMessageQueue):
             existing = {}
         fifo = bool(settings.get("fifo", existing.get("type") == "fifo"))
         if existing:
-            _check_fifo(existing, fifo)
+            job_queues.check_fifo(existing, fifo)
         if "dead_letter_queue" in settings:
             dead = settings["dead_letter_queue"]
             # A dead letter keeps its age, so its queue gets the longest retention.
-            await self._client.message_queue(dead)._create_or_match(fifo, {"retention": RETENTION_MAX})
+            await job_queues.create_or_match(self._transport, dead, fifo, {"retention": RETENTION_MAX})
             receives = redrive["maxReceiveCount"] if (redrive := existing.get("redrive")) else 5
             receives = settings.get("max_receives", receives)
             body["redrive"] = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": receives}
@@ -779,45 +782,20 @@ class AsyncMessageQueue(BaseMessageQueue):
             # The broker checks these settings as those of a new queue first.
             body["redrive"] = existing["redrive"]
         if settings.get("job_defaults", has_jobs) and not existing:
-            is_created = await job_queues.create(self, fifo, body)
+            is_created = await job_queues.create(self._transport, self.name, fifo, body)
         else:
-            is_created = await self._create_or_match(fifo, body)
+            is_created = await job_queues.create_or_match(self._transport, self.name, fifo, body)
         if body and not is_created:
             try:
                 await self._transport.call("PATCH", self._path, body)
             except LanewayError as error:
                 # A key that may only create queues can still repeat a call that got the defaults.
-                if error.status != 403 or not await job_queues.matches(self, fifo, body):
+                if error.status != 403 or not await job_queues.matches(
+                    self._transport, self.name, fifo, body
+                ):
                     raise
         if limits:
             _limits.warn_of_pacing(self.name, limits)
-
-    async def _create_for_jobs(self, retries: bool = True) -> Mapping[str, Any] | None:
-        """Creates the queue with the defaults for jobs, unless it exists. Returns its `info`, if allowed."""
-        try:
-            return dict(
-                await (self._transport.call if retries else self._transport.request)("GET", self._path)
-            )
-        except LanewayError as error:
-            # A key may be allowed to use a queue, and not to read its settings.
-            if error.status == 403:
-                return None
-            if error.status != 404:
-                raise
-        await job_queues.create(self, False, await job_queues.create_dead_letter_queue(self, False))
-        return await self.info()
-
-    async def _create_or_match(self, fifo: bool, settings: wire.QueueRequest) -> bool:
-        """Returns false if a queue of this type exists with other settings."""
-        new: wire.QueueRequest = {"name": self.name, "type": "fifo" if fifo else "standard"}
-        try:
-            await self._transport.call("POST", "/v1/queues", new | settings)
-            return True
-        except LanewayError as error:
-            if error.code != "queue_exists":
-                raise
-        _check_fifo(await self.info(), fifo)
-        return False
 
     async def info(self) -> views.Queue:
         """The broker's description of the queue, with its settings and `approximate` counts."""
@@ -843,9 +821,3 @@ async def _work(worker: AsyncWorker) -> None:
     loop = asyncio.get_running_loop()
     with stop_on_signals(lambda: loop.call_soon_threadsafe(worker.stop)):
         await worker.run()
-
-
-def _check_fifo(info: Mapping[str, Any], fifo: bool) -> None:
-    if (info["type"] == "fifo") != fifo:
-        text = f"the queue {info['name']!r} exists with fifo={not fifo}, which cannot change"
-        raise LanewayError(text, "queue_exists")

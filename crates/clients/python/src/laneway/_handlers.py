@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from ._clients import Backend, Owner
 from ._middleware import around_async_handler, around_handler
 from ._send import check_names
 from ._tasks import start_as_task
@@ -17,16 +18,12 @@ from ._worker.batcher import Batched
 from ._worker.outcomes import check_handler
 from ._worker.source import Source
 
-if TYPE_CHECKING:
-    from ._async import AsyncClient
-    from ._sync import Client
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True)
 class DeclaredHandler:
-    client: Client | AsyncClient
+    client: Owner
     queue: str
     function: Callable[..., Any]
     source: Callable[[Transport], Source]
@@ -34,7 +31,7 @@ class DeclaredHandler:
     # Only a lane queue's handler has one.
     group: str | None
 
-    def worker(self, via: AsyncClient, defaults: WorkerOptions) -> tuple[AsyncWorker, Callable[[], None]]:
+    def worker(self, via: Backend, defaults: WorkerOptions) -> tuple[AsyncWorker, Callable[[], None]]:
         """Also returns what ends its threads."""
         source, options = self.source(via._transport), defaults | self.options
         if self.client._is_async:
@@ -48,7 +45,7 @@ declared: list[DeclaredHandler] = []
 
 
 def declare(
-    client: Client | AsyncClient,
+    client: Owner,
     queue: str,
     source: Callable[[Transport], Source],
     options: WorkerOptions,

@@ -1,12 +1,11 @@
-"""Due times and limits."""
+"""Rates and other limits on deliveries."""
 
 from __future__ import annotations
 
 import functools
 import logging
-import math
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from . import _durations
@@ -87,16 +86,3 @@ def _warn_of_pacing_once(queue: str, rate: Rate) -> None:
         rate.per / rate.count,
         rate.count,
     )
-
-
-def due(delay: float | timedelta | None, deliver_at: datetime | None) -> wire.RescheduleRequest:
-    body: wire.RescheduleRequest = {}
-    if delay is not None:
-        body["delay"] = math.ceil(_durations.seconds(delay))
-    if deliver_at is not None:
-        if not isinstance(deliver_at, datetime):
-            raise TypeError("deliver_at must be a datetime")
-        if deliver_at.utcoffset() is None:
-            raise ValueError("deliver_at must have a time zone")
-        body["deliverAt"] = deliver_at.astimezone(timezone.utc).isoformat()
-    return body

@@ -7,8 +7,8 @@ import re
 from typing import TYPE_CHECKING, Any, cast, overload
 
 from . import _json, _middleware, _tracing
+from ._jobs.calls import JobCall
 from ._send import LaneSendOptions, MessageSendOptions, message_item, push_item
-from ._workflows import JobCall
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

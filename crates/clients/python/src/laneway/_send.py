@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 from uuid import UUID
 
-from . import _durations, _json, _limits, _retries, _tracing
+from . import _durations, _json, _retries, _tracing
 from ._retries import Backoff
 from ._transport import new_id
 
@@ -81,7 +81,7 @@ def push_item(queue: str, data: object, options: LaneSendOptions) -> wire.PushIt
 
 def message_item(data: object, options: MessageSendOptions) -> wire.SendMessage:
     check_names(options, MessageSendOptions)
-    due = _limits.due(options.get("delay"), options.get("deliver_at"))
+    due = encode_due(options.get("delay"), options.get("deliver_at"))
     item: wire.SendMessage = {"body": _json.dumps(data)}
     if (group := _text("group", options.get("group"))) is not None:
         item["groupId"] = group
@@ -143,3 +143,16 @@ def _text(name: str, value: str | None) -> str | None:
     if value is not None and not isinstance(value, str):
         raise TypeError(f"{name} must be a string")
     return value
+
+
+def encode_due(delay: float | timedelta | None, deliver_at: datetime | None) -> wire.RescheduleRequest:
+    body: wire.RescheduleRequest = {}
+    if delay is not None:
+        body["delay"] = math.ceil(_durations.seconds(delay))
+    if deliver_at is not None:
+        if not isinstance(deliver_at, datetime):
+            raise TypeError("deliver_at must be a datetime")
+        if deliver_at.utcoffset() is None:
+            raise ValueError("deliver_at must have a time zone")
+        body["deliverAt"] = deliver_at.astimezone(timezone.utc).isoformat()
+    return body

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
 
-from . import _handlers, _json, _middleware, _workflows
+from . import _handlers, _json, _middleware
 from ._async import (
     AsyncClient,
     LaneQueueSettings,
@@ -24,6 +24,7 @@ from ._closer import Closer
 from ._errors import LanewayError
 from ._jobs.blocking import Job, JobDecorator, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._jobs.functions import Declared, JobOptions, RetryOptions
+from ._jobs.handles import JobState, list_page
 from ._jobs.worker import JobRunner
 from ._limits import Rate
 from ._message import FailedMessage, Sent
@@ -59,7 +60,7 @@ from ._worker.batcher import Batched, BatchHandler
 from ._worker.lane_source import LaneSource
 from ._worker.message_source import MessageSource
 from ._worker.source import Source
-from ._workflows import JobState, WorkflowOptions
+from ._workflows import WorkflowOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -163,9 +164,7 @@ class Client:
         """The `status` of each job that the broker keeps, newest first. `since` is a time or an age."""
 
         def page(cursor: str) -> tuple[list[views.Job], str | None]:
-            return self._run(
-                lambda via: _workflows.list_page(via._transport, queue, name, state, since, cursor)
-            )
+            return self._run(lambda via: list_page(via._transport, queue, name, state, since, cursor))
 
         cursor: str | None = ""
         while cursor is not None:

@@ -9,12 +9,12 @@ from . import _json, _middleware, _tracing
 from ._errors import LanewayError
 from ._message import Sent
 from ._producer import TopicProducer
+from ._send import BaseLaneQueue, BaseMessageQueue
 from ._transport import escape
 
 if TYPE_CHECKING:
     from . import _views as views
-    from ._async import AsyncClient, AsyncLaneQueue, AsyncMessageQueue
-    from ._sync import LaneQueue, MessageQueue
+    from ._async import AsyncClient
 
 
 class AsyncTopic:
@@ -89,7 +89,7 @@ class AsyncTopic:
     async def subscribe(
         self,
         *,
-        queue: str | LaneQueue | MessageQueue | AsyncLaneQueue | AsyncMessageQueue | None = None,
+        queue: str | BaseLaneQueue | BaseMessageQueue | None = None,
         url: str | None = None,
         raw: bool | None = None,
         filter: Mapping[str, Any] | None = None,
@@ -100,12 +100,8 @@ class AsyncTopic:
 
         `queue` is a queue object of either kind, or the name of a message queue. The queue must exist.
         """
-        # Both modules import this one.
-        from ._async import AsyncLaneQueue
-        from ._sync import LaneQueue
-
         name = getattr(queue, "name", queue)
-        is_lane = isinstance(queue, LaneQueue | AsyncLaneQueue)
+        is_lane = isinstance(queue, BaseLaneQueue)
         body = _json.given(
             queue=None if is_lane else name,
             laneQueue=name if is_lane else None,

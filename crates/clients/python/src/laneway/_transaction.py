@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from . import _errors, _json, _kv, _middleware, _timers, _tracing
 from ._errors import ConditionError, LanewayError, TransactionError
+from ._jobs import queues as job_queues
+from ._jobs.calls import JobCall
+from ._jobs.handles import AsyncJobHandle
 from ._kv import Expiry, IncrOptions, PutOptions
 from ._locks import BasePermit
 from ._message import Message
@@ -23,7 +26,6 @@ from ._send import (
     push_item,
 )
 from ._transport import Retries, Transport, new_id
-from ._workflows import AsyncJobHandle, JobCall
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -202,7 +204,7 @@ class Operations(Generic[H]):
         # Each test may have another broker.
         known = set() if stand_in else client._job_queues
         for queue in self._job_queues - known:
-            await client.message_queue(queue)._create_for_jobs()
+            await job_queues.ensure(client._transport, queue)
             known.add(queue)
 
     async def _post(self, transport: Transport) -> None:

@@ -24,12 +24,12 @@ from ._async import AsyncClient
 from ._dev import DevBroker
 from ._inline import InMemoryBroker, Redirect
 from ._inline_jobs import SentMessage
+from ._jobs.calls import JobCall
 from ._jobs.registry import keeping_jobs
 from ._message import Message
 from ._sync import Client, Transaction
 from ._transaction import AsyncTransaction, Operations
 from ._transport import StandIn, Transport
-from ._workflows import JobCall
 
 __all__ = [
     "Commit",

@@ -11,7 +11,8 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from .. import _middleware, _workflows
+from .. import _middleware
+from .._clients import Backend, BlockingClient
 from .._errors import NotFoundError
 from .._follow import JobEvent
 from .._message import Message, Sent
@@ -19,16 +20,16 @@ from .._producer import MessageProducer
 from .._send import encode_message
 from .._threads import run_async_job
 from .._transport import Transport, run_test_jobs
-from .._workflows import JobCall, JobState, Plan, WorkflowOptions
+from .._workflows import AsyncWorkflowHandle, Plan, WorkflowOptions
 from ..django import _connections as django_connections
 from . import memos
 from .bulk import Bulk, Calls
+from .calls import JobCall, send_item
 from .functions import BaseJob, Declared, Report, step_jobs
+from .handles import AsyncJobHandle, JobState
 
 if TYPE_CHECKING:
     from .. import _views as views
-    from .._async import AsyncClient
-    from .._sync import Client
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
@@ -41,7 +42,11 @@ class JobHandle(Generic[R]):
     _is_in_outbox = False
 
     def __init__(
-        self, client: Client, id: str, duplicate: bool = False, convert: Callable[[Any], R] | None = None
+        self,
+        client: BlockingClient,
+        id: str,
+        duplicate: bool = False,
+        convert: Callable[[Any], R] | None = None,
     ) -> None:
         self.id = id
         self.duplicate = duplicate
@@ -50,20 +55,20 @@ class JobHandle(Generic[R]):
 
     def status(self) -> views.Job:
         """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
-        return self._client._run(lambda client: client.job(self.id).status())
+        return self._client._run(lambda client: self._via(client).status())
 
     def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
 
-        async def wait(client: AsyncClient) -> Any:
-            handle = client.job(self.id)
+        async def wait(client: Backend) -> Any:
+            handle = self._via(client)
             left = await handle._wait_for_relay(timeout) if self._is_in_outbox else timeout
             return handle._result_of(await handle._wait(left, started))
 
         run_test_jobs(is_waiting=True)
         running = None if self._is_in_outbox else self._client._running()
         started = monotonic() if running else None
-        if running and (job := (handle := running.job(self.id))._wait_here(timeout)):
+        if running and (job := (handle := self._via(running))._wait_here(timeout)):
             result = handle._result_of(job)
         else:
             result = self._client._run(wait)
@@ -76,7 +81,7 @@ class JobHandle(Generic[R]):
         """
         run_test_jobs(is_waiting=True)
         thread, client = self._client._backend()
-        handle = client.job(self.id)
+        handle = self._via(client)
         handle._is_in_outbox = self._is_in_outbox
         batches = handle._follow(after)
 
@@ -93,15 +98,18 @@ class JobHandle(Generic[R]):
 
     def cancel(self) -> bool:
         """Also stops it if it is running. False if it has already succeeded."""
-        return self._client._run(lambda client: client.job(self.id).cancel())
+        return self._client._run(lambda client: self._via(client).cancel())
 
     def wake(self, signal: object = None) -> None:
         """Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.signal`.
 
         Raises an error with the code `job_ended` if the job has ended.
         """
-        self._client._run(lambda client: client.job(self.id).wake(signal))
+        self._client._run(lambda client: self._via(client).wake(signal))
         run_test_jobs()
+
+    def _via(self, client: Backend) -> AsyncJobHandle[Any]:
+        return AsyncJobHandle(client._transport, self.id)
 
     def __repr__(self) -> str:
         return f"JobHandle(id={self.id!r})"
@@ -116,7 +124,7 @@ async def _close(batches: AsyncGenerator[object]) -> None:
 class WorkflowHandle:
     """A workflow that was started. `client.workflow_handle(id)` makes one in any process."""
 
-    def __init__(self, client: Client, id: str, duplicate: bool = False) -> None:
+    def __init__(self, client: BlockingClient, id: str, duplicate: bool = False) -> None:
         self.id = id
         self.duplicate = duplicate
         """It existed before the call that returned this handle."""
@@ -124,22 +132,22 @@ class WorkflowHandle:
 
     def status(self) -> views.Workflow:
         """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
-        return self._client._run(lambda client: client.workflow_handle(self.id).status())
+        return self._client._run(lambda client: self._via(client).status())
 
     def wait(self, timeout: float | timedelta | None = None) -> views.Workflow:
         """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
         run_test_jobs(is_waiting=True)
-        return self._client._run(lambda client: client.workflow_handle(self.id).wait(timeout))
+        return self._client._run(lambda client: self._via(client).wait(timeout))
 
     def cancel(self) -> bool:
         """Also stops its running jobs. False if it has already succeeded."""
-        return self._client._run(lambda client: client.workflow_handle(self.id).cancel())
+        return self._client._run(lambda client: self._via(client).cancel())
 
     def jobs(self, step: str, state: JobState | None = None) -> Iterator[views.Job]:
         """The `status` of each job of a step, in the order added."""
 
         def page(cursor: str) -> tuple[list[views.Job], str | None]:
-            return self._client._run(lambda via: via.workflow_handle(self.id)._page(step, state, cursor))
+            return self._client._run(lambda via: self._via(via)._page(step, state, cursor))
 
         cursor: str | None = ""
         while cursor is not None:
@@ -150,6 +158,9 @@ class WorkflowHandle:
         """The JSON results of the step's jobs that have succeeded, in the order added."""
         return (job.get("result") for job in self.jobs(step, "succeeded"))
 
+    def _via(self, client: Backend) -> AsyncWorkflowHandle:
+        return AsyncWorkflowHandle(client._transport, self.id)
+
     def __repr__(self) -> str:
         return f"WorkflowHandle(id={self.id!r})"
 
@@ -157,7 +168,7 @@ class WorkflowHandle:
 class Workflow(Plan):
     """Steps that are still to be started."""
 
-    def __init__(self, client: Client, options: WorkflowOptions) -> None:
+    def __init__(self, client: BlockingClient, options: WorkflowOptions) -> None:
         super().__init__(options)
         self._client = client
 
@@ -170,14 +181,14 @@ class Workflow(Plan):
         return handle
 
 
-class Job(BaseJob["Client"]):
+class Job(BaseJob[BlockingClient]):
     """One attempt of a job. To test a job without a broker, pass its function a `Job()`."""
 
     def results(self, step: str) -> Iterator[Any]:
         """The JSON results of the step's jobs that have succeeded, in the order added."""
         if not self._client:
             return iter(self._results[step])
-        return self._client.workflow_handle(self._workflow()).results(step)
+        return WorkflowHandle(self._client, self._workflow()).results(step)
 
     def add(self, step: str, calls: Mapping[str, JobCall]) -> int:
         """Adds jobs to this job's step or a later one, but none whose key the step has. Returns how many."""
@@ -207,7 +218,7 @@ class Job(BaseJob["Client"]):
         run.wait(run.emit(value))
 
     def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
-        thread, client = cast("Client", self._client)._backend()
+        thread, client = cast(BlockingClient, self._client)._backend()
         return client._transport, thread.loop
 
 
@@ -221,7 +232,7 @@ class JobFunction(Declared[P], Generic[P, R]):
     """A function under `@queue.job`. Calling it runs it here, without a broker."""
 
     _is_async = False
-    _client: Client
+    _client: BlockingClient
 
     def __call__(self, job: Job, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return cast(R, self._run_here(job, *args, **kwargs))
@@ -251,7 +262,14 @@ class JobFunction(Declared[P], Generic[P, R]):
 
         With a `unique_key` or `dedup_id` there is no handle, and it returns `None`.
         """
-        return cast("JobHandle[R]", django_connections.send_atomic(self, self.call(*args, **kwargs)))
+        call = self.call(*args, **kwargs)
+        if not django_connections.is_loaded():
+            raise RuntimeError(
+                "send_atomic needs Django; without it, run the SQL of outbox_insert(job.call(...))"
+            )
+        from ..django import _outbox
+
+        return cast("JobHandle[R]", _outbox.send(self, call, self._send))
 
     def _send(self, call: JobCall) -> JobHandle[R]:
         def send(attributes: Mapping[str, str] | None) -> JobHandle[R]:
@@ -270,7 +288,7 @@ class JobFunction(Declared[P], Generic[P, R]):
             # The event loop creates a missing queue.
             with suppress(NotFoundError):
                 return self._client._send(MessageProducer, self.queue, encode_message(item))
-        return self._client._run(lambda client: _workflows.send(client, self.queue, item))
+        return self._client._run(lambda client: send_item(client, self.queue, item))
 
     def _handle_of(self, id: str, is_in_outbox: bool = False) -> JobHandle[R]:
         handle: JobHandle[R] = JobHandle(self._client, id, False, self._signature.result)

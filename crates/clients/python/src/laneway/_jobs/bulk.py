@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .. import _json
+from .._clients import Backend
 from .._errors import InvalidRequestError, LanewayError, NotFoundError, SendManyError
 from .._send import encode_message
-from .._workflows import JobCall, with_queues
-
-if TYPE_CHECKING:
-    from .._async import AsyncClient
-    from .functions import Declared
+from .calls import Declaration, JobCall
+from .queues import with_queues
 
 Calls = Iterable[Mapping[str, Any] | JobCall]
 
@@ -23,7 +21,7 @@ _PAGE_BYTES_MAX = 4 << 20
 class Bulk:
     """One call of `send_many`."""
 
-    def __init__(self, job: Declared[...], calls: Calls) -> None:
+    def __init__(self, job: Declaration, calls: Calls) -> None:
         if isinstance(calls, (Mapping, str)):
             raise TypeError("send_many takes an iterable with a dict of arguments or a call for each job")
         self._job, self._calls = job, iter(calls)
@@ -68,15 +66,15 @@ class Bulk:
         self._page.pop(len(self._handles) - 1, None)
         self._errors[len(self._handles) - 1] = error
 
-    async def send_page(self, client: AsyncClient) -> None:
+    async def send_page(self, client: Backend) -> None:
         try:
             if self._page:
-                await with_queues(client, [self._job.queue], lambda: self._send(client))
+                await with_queues(client._transport, [self._job.queue], lambda: self._send(client))
         except LanewayError as error:
             self._errors |= dict.fromkeys(self._page, error)
             self.has_more = False
 
-    async def _send(self, client: AsyncClient) -> None:
+    async def _send(self, client: Backend) -> None:
         """Leaves in the page the jobs whose queue is missing, and raises their error."""
         job, futures, missing = self._job, {}, None
         producer = client._job_producer(job.queue)

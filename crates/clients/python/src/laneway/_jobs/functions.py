@@ -14,6 +14,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast, overload
 
 from .. import _durations, _middleware, _retries, _workflows
+from .._clients import Backend, Owner
 from .._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
 from .._message import Message, OnTimeout, Sent
 from .._retries import Backoff
@@ -21,10 +22,11 @@ from .._send import MessageSendOptions, check_names
 from .._transport import Transport, before_call
 from .._worker import check_on_timeout
 from .._worker.outcomes import Failed, UnknownJob, check_handler, check_result
-from .._workflows import AsyncJobHandle, JobCall
 from . import registry
 from .arguments import Signature, encode_progress
 from .bulk import Bulk, Calls
+from .calls import JobCall, send_item
+from .handles import AsyncJobHandle
 from .log import new_line, running_log
 from .memos import MemoryStore, Run
 from .run_store import RunStore
@@ -33,8 +35,6 @@ if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
     from .. import _wire as wire
-    from .._async import AsyncClient
-    from .._sync import Client
 
 _log = logging.getLogger("laneway.jobs")
 
@@ -220,7 +220,7 @@ class BaseJob(Generic[C]):
             raise RuntimeError("this job is not part of a workflow")
         return self.workflow
 
-    async def _add(self, client: AsyncClient, step: str, jobs: list[_workflows.StepJob]) -> int:
+    async def _add(self, client: Backend, step: str, jobs: list[_workflows.StepJob]) -> int:
         receipt = self._message._receipt if self._message else ""
         return await _workflows.add(client, self._workflow(), step, receipt, jobs)
 
@@ -254,13 +254,15 @@ def _keyed(calls: Mapping[str, JobCall]) -> Mapping[str, JobCall]:
     return calls
 
 
-class AsyncJob(BaseJob["AsyncClient"]):
+class AsyncJob(BaseJob[Backend]):
     """One attempt of a job. To test a job without a broker, pass its function an `AsyncJob()`."""
 
     async def results(self, step: str) -> AsyncIterator[Any]:
         """The JSON results of the step's jobs that have succeeded, in the order added."""
         if self._client:
-            async for result in self._client.workflow_handle(self._workflow()).results(step):
+            async for result in _workflows.AsyncWorkflowHandle(
+                self._client._transport, self._workflow()
+            ).results(step):
                 yield result
         else:
             for result in self._results[step]:
@@ -292,7 +294,7 @@ class AsyncJob(BaseJob["AsyncClient"]):
         await run.wait_async(run.emit(value))
 
     def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
-        return cast("AsyncClient", self._client)._transport, asyncio.get_running_loop()
+        return cast(Backend, self._client)._transport, asyncio.get_running_loop()
 
 
 class Declared(Generic[P]):
@@ -304,7 +306,7 @@ class Declared(Generic[P]):
 
     def __init__(
         self,
-        client: Client | AsyncClient,
+        client: Owner,
         queue: str,
         function: Callable[..., Any],
         options: JobOptions,
@@ -447,7 +449,7 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
     """A function under `@queue.job`. Calling it runs it here, without a broker."""
 
     _is_async = True
-    _client: AsyncClient
+    _client: Backend
 
     async def __call__(self, job: AsyncJob, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return cast(R, await self._run_here(job, *args, **kwargs))
@@ -457,7 +459,7 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
         call, client = self.call(*args, **kwargs), self._client
 
         async def send(attributes: Mapping[str, str] | None) -> AsyncJobHandle[R]:
-            sent = await _workflows.send(client, call.queue, call._kept_item(attributes))
+            sent = await send_item(client, call.queue, call._kept_item(attributes))
             return cast("AsyncJobHandle[R]", self._handle_of_sent(sent))
 
         handle = await _middleware.send_async(

@@ -5,22 +5,19 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from .._errors import LanewayError, NotFoundError
 from .._schedules import AsyncSchedule
-from .._workflows import KEEP_DEFAULT
+from .._transport import Transport
+from .calls import KEEP_DEFAULT
 from .functions import Declared
-
-if TYPE_CHECKING:
-    from .._async import AsyncClient
 
 _log = logging.getLogger("laneway.jobs")
 
 
-async def put(client: AsyncClient, job: Declared[...]) -> None:
+async def put(transport: Transport, job: Declared[...]) -> None:
     declared = job._declared
-    schedule = client.schedule(f"{job.queue}.{job.name}")
+    schedule = AsyncSchedule(transport, f"{job.queue}.{job.name}")
     try:
         await schedule.put(
             {},
@@ -49,12 +46,12 @@ async def _stored_key(schedule: AsyncSchedule) -> str | None:
         return None
 
 
-async def review(client: AsyncClient, queue: str, jobs: Mapping[str, Declared[...]], prunes: bool) -> None:
+async def review(transport: Transport, queue: str, jobs: Mapping[str, Declared[...]], prunes: bool) -> None:
     """Names or deletes the schedules that a removed or renamed job has left behind."""
     known = {name for name, job in jobs.items() if job._is_scheduled}
     known |= {name for job in jobs.values() for of, name in job._client._foreign_jobs if of == queue}
     try:
-        schedules = await client.schedules()
+        schedules = await transport.list_all("/v1/schedules", "schedules")
     except LanewayError as error:
         if prunes:
             error.args = (f"cannot list the schedules to prune: {error}",)
@@ -72,7 +69,7 @@ async def review(client: AsyncClient, queue: str, jobs: Mapping[str, Declared[..
         if prunes and not schedule.get("messageHidden"):
             # Another worker may be doing the same.
             with contextlib.suppress(NotFoundError):
-                await client.schedule(schedule["name"]).delete()
+                await AsyncSchedule(transport, schedule["name"]).delete()
             _log.warning("deleted the schedule %r, which no job declares", schedule["name"])
         else:
             remedy = "--prune-schedules deletes it" + (

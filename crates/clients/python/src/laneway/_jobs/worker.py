@@ -17,11 +17,12 @@ from urllib.parse import parse_qsl, quote_plus, urlencode
 import msgspec
 
 from .. import _logs
+from .._clients import Backend
 from .._errors import LanewayError, Postpone
 from .._message import Message
 from .._tasks import start_as_task
 from .._threads import HandlerPool
-from .._transport import escape, in_halves
+from .._transport import Transport, escape, in_halves
 from .._worker import RELEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
 from .._worker.dispatcher import StartHandler
 from .._worker.message_source import MessageSource
@@ -35,7 +36,6 @@ from .starts import Starts
 
 if TYPE_CHECKING:
     from .. import _wire as wire
-    from .._async import AsyncClient
 
 _log = logging.getLogger("laneway.jobs")
 
@@ -60,9 +60,9 @@ _FRAME = re.compile(r'^  File "(.+)", line (\d+)', re.MULTILINE)
 class JobSource(MessageSource):
     isolates_suspects = True
 
-    def __init__(self, client: AsyncClient, queue: str, jobs: Mapping[str, Declared[...]]) -> None:
-        super().__init__(client._transport, queue)
-        self._client, self._jobs = client, jobs
+    def __init__(self, transport: Transport, queue: str, jobs: Mapping[str, Declared[...]]) -> None:
+        super().__init__(transport, queue)
+        self._jobs = jobs
         self._is_prepared = False
         # The queue's limit: 0 without a dead-letter queue, and `None` if it is unknown.
         self.attempts_max: int | None = None
@@ -177,7 +177,7 @@ class JobSource(MessageSource):
         return True
 
     async def _read_queue(self) -> Mapping[str, Any] | None:
-        if info := await self._client.message_queue(self.queue)._create_for_jobs(retries=False):
+        if info := await job_queues.ensure(self._transport, self.queue, retries=False):
             self.attempts_max = info["redrive"]["maxReceiveCount"] if info["redrive"] else 0
             self.limits_in_flight = job_queues.limits_in_flight(info)
         return info
@@ -186,8 +186,8 @@ class JobSource(MessageSource):
         info = await self._read_queue()
         for job in self._jobs.values():
             if job._is_scheduled:
-                await job_schedules.put(self._client, job)
-        await job_schedules.review(self._client, self.queue, self._jobs, self.prunes_schedules)
+                await job_schedules.put(self._transport, job)
+        await job_schedules.review(self._transport, self.queue, self._jobs, self.prunes_schedules)
         if info and not info["redrive"]:
             _log.warning(
                 "the queue %r has no dead-letter queue, so failing jobs keep retrying unless they were sent "
@@ -337,14 +337,14 @@ def _quote(text: str) -> str:
 class JobRunner:
     """Runs the jobs of one queue: async ones as tasks, and the others in threads."""
 
-    def __init__(self, client: AsyncClient, queue: str, jobs: Mapping[str, Declared[...]]) -> None:
+    def __init__(self, client: Backend, queue: str, jobs: Mapping[str, Declared[...]]) -> None:
         if not jobs:
             raise ValueError(f"the queue {queue!r} has no jobs: declare them with @queue.job first")
         for job in jobs.values():
             # An annotation that cannot be checked stops the worker, instead of failing each attempt.
             _ = job._signature.types
         self._client, self._jobs = client, jobs
-        self.source = JobSource(client, queue, jobs)
+        self.source = JobSource(client._transport, queue, jobs)
         self._starts = Starts(self.source)
         self._threads = HandlerPool(self._handle)
         self._start_task: StartHandler = start_as_task(self._handle)

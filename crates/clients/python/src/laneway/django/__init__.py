@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 __all__ = ["client", "job", "queue"]
 
 if TYPE_CHECKING:
-    from . import _settings
+    from . import _client
 
-    client = _settings.client()
+    client = _client.client()
     queue = client.message_queue("")
     job = queue.job
 else:
@@ -21,8 +21,8 @@ else:
         # `import laneway` loads this package, also without Django or from a settings module.
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from . import _settings
+        from . import _client, _settings
 
-        client = _settings.client()
+        client = _client.client()
         queue = client.message_queue(_settings.read()["QUEUE"])
         return {"client": client, "queue": queue, "job": queue.job}[name]

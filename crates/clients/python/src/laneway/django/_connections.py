@@ -1,4 +1,4 @@
-"""Manages Django's database connections around handlers, and sends jobs in its transactions."""
+"""Manages Django's database connections around handlers. It works without Django, and then does nothing."""
 
 from __future__ import annotations
 
@@ -10,15 +10,11 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from . import _postgres
 from ._pooler import SettingsGuard
 from ._threads import Calls, HandlerThread
-
-if TYPE_CHECKING:
-    from .._jobs.blocking import JobFunction
-    from .._workflows import JobCall
 
 _log = logging.getLogger("laneway")
 
@@ -74,7 +70,7 @@ def _close_kept_sessions() -> None:
 
 def async_connections() -> AbstractAsyncContextManager[None]:
     """For an async handler in a task of its own. Its queries run in another thread."""
-    return _async_connections() if _is_loaded() else nullcontext()
+    return _async_connections() if is_loaded() else nullcontext()
 
 
 @asynccontextmanager
@@ -216,7 +212,7 @@ def with_test_connections(
     run: Callable[[Callable[[], Awaitable[T]]], T], job: Callable[[], Awaitable[T]]
 ) -> T:
     """Calls `run(job)` so that the job's queries go to the test's thread, and see its open transaction."""
-    if not _is_loaded():
+    if not is_loaded():
         return run(job)
     from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync, sync_to_async
 
@@ -239,7 +235,7 @@ def with_test_connections(
 
 async def in_test_thread(job: Callable[[], T]) -> T:
     """Runs a blocking job for an async test. Outside Django's tests, any thread will do."""
-    if not _is_loaded() or not _test_executor():
+    if not is_loaded() or not _test_executor():
         return await asyncio.to_thread(job)
     from asgiref.sync import sync_to_async
 
@@ -253,17 +249,7 @@ def _test_executor() -> object:
     return getattr(AsyncToSync.executors, "current", None)
 
 
-def send_atomic(job: JobFunction[..., Any], call: JobCall) -> object:
-    if not _is_loaded():
-        raise RuntimeError(
-            "send_atomic needs Django; without it, run the SQL of outbox_insert(job.call(...))"
-        )
-    from ._outbox import send
-
-    return send(job, call)
-
-
-def _is_loaded() -> bool:
+def is_loaded() -> bool:
     # Another thread may still be importing the module.
     is_imported = hasattr(sys.modules.get("django.db"), "connections")
     return is_imported and sys.modules["django.conf"].settings.configured
@@ -271,7 +257,7 @@ def _is_loaded() -> bool:
 
 def _install_drivers(spare: _Drivers | None = None) -> None:
     """An isolated handler's thread passes `spare`. Its sessions are reset whatever their `CONN_MAX_AGE`."""
-    connections = sys.modules["django.db"].connections if _is_loaded() else {}
+    connections = sys.modules["django.db"].connections if is_loaded() else {}
     for alias in set(connections) - _thread.drivers.keys():
         _thread.drivers[alias] = None
         # An alias that no job uses may lack its engine.
@@ -302,7 +288,7 @@ def _connections() -> Any:
 
 
 def _for_each_connection(*checks: Callable[[Any], None]) -> None:
-    for connection in _connections() if _is_loaded() else ():
+    for connection in _connections() if is_loaded() else ():
         for check in checks:
             try:
                 # Closing would roll back an open transaction, such as that of a test.

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timezone
 from typing import Any
 
 from django.db import NotSupportedError, ProgrammingError, connections, transaction
 
-from .._jobs.blocking import JobFunction
+from .._jobs.calls import Declaration, JobCall
 from .._outbox import outbox_insert
 from .._transport import Transport
-from .._workflows import JobCall
 from . import _settings
 
 _FIND = """SELECT options->'attributes'->>'job', body, created_at, error
@@ -21,22 +21,22 @@ FROM laneway_outbox WHERE options->>'jobId' = %s LIMIT 1"""
 
 @dataclass(frozen=True)
 class _SendOnCommit:
-    job: JobFunction[..., Any]
+    send: Callable[[JobCall], object]
     call: JobCall
     at: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
 
     def __call__(self) -> object:
-        return self.job._send(self.call)
+        return self.send(self.call)
 
 
-def send(job: JobFunction[..., Any], call: JobCall) -> object:
+def send(job: Declaration, call: JobCall, send_now: Callable[[JobCall], object]) -> object:
     """Returns the job's handle."""
     alias = _settings.read()["DATABASE"]
     if Transport.stand_in:
         # A test has no relay, and may have no PostgreSQL.
         id = call._item_with_id().get("jobId")
         chosen = replace(call, options={**call.options, "job_id": id})._of(job)
-        transaction.on_commit(_SendOnCommit(job, chosen), using=alias)
+        transaction.on_commit(_SendOnCommit(send_now, chosen), using=alias)
         return id and job._handle_of(id, is_in_outbox=True)
     if connections[alias].vendor != "postgresql":
         raise NotSupportedError(

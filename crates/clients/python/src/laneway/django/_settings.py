@@ -1,15 +1,12 @@
-"""The setting `LANEWAY`, and the client that it describes."""
+"""The setting `LANEWAY`."""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Mapping
 from typing import Any
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-
-from .._sync import Client
 
 _DEFAULTS = {
     "URL": None,
@@ -21,9 +18,6 @@ _DEFAULTS = {
     "DATABASE": "default",
     "ISOLATE_ASYNC_JOBS": None,
 }
-
-_client: Client | None = None
-_lock = threading.Lock()
 
 
 def with_defaults(name: str, given: object, defaults: Mapping[str, Any]) -> dict[str, Any]:
@@ -41,21 +35,3 @@ def read() -> dict[str, Any]:
             f"LANEWAY names the database {values['DATABASE']!r}, which DATABASES lacks"
         )
     return values
-
-
-def client() -> Client:
-    global _client
-    with _lock:
-        if not _client:
-            values = read()
-            try:
-                _client = Client(
-                    values["URL"],
-                    token=values["TOKEN"],
-                    ca_file=values["CA_FILE"],
-                    timeout=values["TIMEOUT"],
-                    delivery_timeout=values["DELIVERY_TIMEOUT"],
-                )
-            except (OSError, TypeError, ValueError) as error:
-                raise ImproperlyConfigured(f"LANEWAY: {error}") from None
-        return _client

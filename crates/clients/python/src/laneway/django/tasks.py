@@ -28,9 +28,9 @@ from .._errors import DeadLetter, InvalidRequestError, LanewayError, NotFoundErr
 from .._failures import format_error
 from .._jobs.arguments import check_storable
 from .._jobs.blocking import Job, JobFunction
+from .._jobs.calls import KEEP_DEFAULT
 from .._jobs.functions import OTHER_TASKS, unknown_job
-from .._workflows import KEEP_DEFAULT
-from . import _outbox, _settings, _task_modules
+from . import _client, _outbox, _settings, _task_modules
 
 _OPTIONS = {"MAX_ATTEMPTS": 1, "BACKOFF": None, "KEEP": KEEP_DEFAULT, "ATOMIC": False}
 _STATUS = {"waiting": "READY", "ready": "READY", "running": "RUNNING", "succeeded": "SUCCESSFUL"}
@@ -132,7 +132,7 @@ def _find_task(path: str) -> Any:
 
 def _at_broker(id: str) -> Mapping[str, Any] | None:
     try:
-        return _settings.client().job(id).status()
+        return _client.client().job(id).status()
     except (InvalidRequestError, NotFoundError, ValueError):
         return None
 
@@ -156,7 +156,7 @@ def _priority(priority: int) -> int:
 
 
 def _job(queue: str, path: str) -> JobFunction[..., Any]:
-    client = _settings.client()
+    client = _client.client()
     with _lock:
         if not isinstance(job := client._jobs.get(queue, {}).get(path), JobFunction):
             job = client.message_queue(queue).job(name=path)(_run)
@@ -227,7 +227,7 @@ def _errors(record: Mapping[str, Any]) -> list[Any]:
     failures: list[Any] = []
     # The key may not be allowed to read messages.
     with contextlib.suppress(LanewayError):
-        if "messageId" in record and (found := _settings.client().find_message(record["messageId"])):
+        if "messageId" in record and (found := _client.client().find_message(record["messageId"])):
             failures = [failure for each in found["progress"] for failure in each["failures"]]
     errors = []
     for failure in failures or [record]:
