@@ -9,7 +9,7 @@ use laneway_core::ids::PartitionId;
 use crate::error::ErrorClass;
 pub use crate::fence::Fence;
 pub use crate::hold::{Hold, Shipped};
-pub use crate::level::{ClusterLevel, LEVEL_KEY, decode_level, stored_level};
+pub use crate::level::{ClusterLevel, decode_level, stored_level};
 pub use crate::load::{Count, Work};
 pub use crate::retention_notes::{RetentionNote, RetentionNotes};
 

@@ -8,7 +8,7 @@ use laneway_core::registry::{Write, tables};
 use laneway_raft::FeatureLevel;
 
 /// The key of the level's entry in its table. Binaries of every level can read a registry entry.
-pub const LEVEL_KEY: u128 = 0;
+const LEVEL_KEY: u128 = 0;
 
 /// No level has this number.
 const UNKNOWN: u16 = 0;

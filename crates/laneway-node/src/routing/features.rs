@@ -112,7 +112,7 @@ impl Router {
         let Some(known) = self.replicas.level().get().filter(is_current) else {
             return Box::pin(self.raise_level(RaiseLevel::IfUnset)).await;
         };
-        // A node that joined after a finalize has pinned nothing, and may still be copying the catalog.
+        // A node that joined after a finalize has not pinned it, and may still be copying the catalog.
         if known < self.replicas.settings.feature_level_max && !self.has_asked_level.load(Ordering::Acquire) {
             drop(Box::pin(self.raise_level_by(Instant::now(), RaiseLevel::IfUnset)).await);
         }
