@@ -79,7 +79,7 @@ const MESSAGES: Size = Size {
     groups: 30,
     consumers: 3,
     redrive_rate: 20,
-    // An upgrade starts below feature level 6.
+    // The older binary of a full stop may have no sticky keys.
     sticky_percent: 0,
 };
 

@@ -23,16 +23,12 @@ const FINALIZE: &str = "/admin/v1/cluster/finalize";
 /// How long the load runs on each mix of versions.
 const DWELL: Duration = Duration::from_secs(4);
 
-/// The feature level from which a job has the record that a pack needs.
-const JOBS_LEVEL: u64 = 5;
 const WAITING_JOBS: u64 = 100;
 
 impl Operator<'_> {
     pub(super) async fn upgrade(mut self, older: &Path, newer: &Path) -> anyhow::Result<()> {
         let old_level = self.level().await?;
-        if old_level >= JOBS_LEVEL {
-            self.send_jobs().await?;
-        }
+        self.send_jobs().await?;
         // Without node 2, every commit needs both versions: first under a new leader, then under an old one.
         self.roll(&[1], newer).await?;
         self.remove_and_add(2, 1).await?;
@@ -60,9 +56,6 @@ impl Operator<'_> {
         self.request(FINALIZE, json!({})).await?;
         self.wait_for(FEATURES, |features| features["level"].as_u64() > Some(old_level))
             .await?;
-        if old_level < JOBS_LEVEL {
-            self.send_jobs().await?;
-        }
         self.wait_for_dormant_jobs().await?;
         let from = self.replace_binary(2, older)?;
         let ended = self.nodes.ended(2, READY_MAX)?;

@@ -80,7 +80,7 @@ pub fn run_with_archive(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Archive)
 }
 
-/// Like [`run`], from an older feature level and through a rolling upgrade.
+/// Like [`run`], from the previous release's feature level and through a rolling upgrade.
 pub fn run_with_upgrade(options: &RunOptions) -> Result<Report, RunError> {
     // A node restarts a background task that panics, which would hide a call above the cluster's level.
     let print = std::panic::take_hook();
@@ -118,8 +118,7 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
     }
     let (phase, phase_seen) = watch::channel(Phase::Setup);
     let shared = Rc::new(Shared {
-        first_level: machines[0].level_max.get(),
-        level: machines[0].level_max.clone(),
+        upgrades: mode == Mode::Upgrade,
         load_time: Duration::from_secs(options.seconds),
         machines,
         history: RefCell::new(History::default()),
@@ -160,7 +159,7 @@ fn configure(machine: &Machine, seed: u64, mode: Mode, bucket: Option<&Bucket>) 
     machine.archive.replace(bucket.map(Bucket::for_node));
     machine.has_topics.set(mode == Mode::Topics);
     if mode == Mode::Upgrade {
-        machine.level_max.set(load::upgrade::first_level(seed));
+        machine.level_max.set(laneway_node::FeatureLevel::FLOOR);
     }
     if seed % 5 == 1 {
         machine.spill_locations();

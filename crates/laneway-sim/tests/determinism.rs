@@ -61,7 +61,7 @@ fn full_cluster_is_drained_and_then_fenced() {
 }
 
 #[test]
-fn upgrade_from_level_2_is_finalized_under_load() {
+fn upgrade_is_finalized_under_load() {
     let report = run(0, &["--upgrade", "true"]);
     assert_eq!(report["failures"], serde_json::json!([]), "{report}");
     assert_eq!(report["faults"]["upgrade finalized"], 1, "{report}");

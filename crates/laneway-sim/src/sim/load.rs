@@ -13,7 +13,7 @@ mod plan;
 mod quiet;
 mod state;
 mod topics;
-pub(super) mod upgrade;
+mod upgrade;
 mod waking;
 mod workflows;
 
@@ -23,7 +23,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join5;
-use laneway_node::{ClusterChange, FeatureLevel};
+use laneway_node::ClusterChange;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -67,9 +67,8 @@ pub(super) struct Shared {
     pub(super) odd: RefCell<Vec<String>>,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) seed: u64,
-    pub(super) first_level: FeatureLevel,
-    /// The feature level that clients may rely on now.
-    pub(super) level: std::cell::Cell<FeatureLevel>,
+    /// The cluster starts at the previous release's feature level.
+    pub(super) upgrades: bool,
     pub(super) load_time: Duration,
     pub(super) steps: super::steps::Steps,
     pub(super) splits: Option<growth::SplitFaults>,
@@ -171,7 +170,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     if let Some(overlap) = &shared.overlap {
         Box::pin(overlap.run(&client)).await?;
     }
-    if !shared.has_level(FeatureLevel::LATEST) {
+    if shared.upgrades {
         upgrade::run(client().broker).await?;
     }
     shared.healed().await;
@@ -210,17 +209,22 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
 /// The workloads that check their own results.
 async fn run_scenarios(shared: Rc<Shared>, client: impl Fn() -> Client) {
     let all = async || {
-        let (three, four) = (FeatureLevel::RELEASE_0_3, FeatureLevel::RELEASE_0_4);
         join5(
             messages::run(&client),
-            shared.run_at(four, shared.uses_state_store, Box::pin(state::run(&client))),
-            shared.run_at(three, shared.uses_jobs, Box::pin(jobs::run(&client))),
-            shared.run_at(three, shared.uses_topics, Box::pin(topics::run(&client))),
-            shared.run_at(four, shared.uses_workflows, Box::pin(workflows::run(&client))),
+            run_if(shared.uses_state_store, Box::pin(state::run(&client))),
+            run_if(shared.uses_jobs, Box::pin(jobs::run(&client))),
+            run_if(shared.uses_topics, Box::pin(topics::run(&client))),
+            run_if(shared.uses_workflows, Box::pin(workflows::run(&client))),
         )
         .await;
     };
     shared.data_loss.restart_after(all).await
+}
+
+async fn run_if(is_used: bool, work: impl Future<Output = ()>) {
+    if is_used {
+        work.await;
+    }
 }
 
 /// Starts the clients of the lane queues.

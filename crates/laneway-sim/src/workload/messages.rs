@@ -41,7 +41,7 @@ pub struct Size {
     pub consumers: u32,
     /// Messages per second.
     pub redrive_rate: u32,
-    /// The share of sends whose key names a slot, which needs feature level 6.
+    /// The share of sends whose key names a slot.
     pub sticky_percent: u32,
 }
 

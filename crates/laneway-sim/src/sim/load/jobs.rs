@@ -13,7 +13,7 @@ use laneway_node::internal::{Controls, Due, Limit, Rate, UNTIL_RESUMED, Unchange
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, ReceiveRequest, ReceivedMessage, SentMessage, WallTime,
 };
-use laneway_node::{ErrorClass, FeatureLevel, RequestError};
+use laneway_node::{ErrorClass, RequestError};
 use rand::Rng;
 
 use super::client::Client;
@@ -204,10 +204,6 @@ async fn pause_tenants(mut client: Client, queue: &str) -> Checked {
     };
     while client.broker.may_work().await {
         client.pause(1_000..=3_000).await;
-        let level = client.broker.call(async |node| Ok(node.feature_level())).await;
-        if !level.result.is_ok_and(|level| level >= FeatureLevel::RELEASE_0_8) {
-            continue;
-        }
         let (tenant, job) = (client.request_id(), Controls::default());
         client.set_tenant(queue, &tenant, one, true).await?;
         for name in [&tenant, &tenant, "other"] {

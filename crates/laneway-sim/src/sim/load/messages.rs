@@ -1,11 +1,11 @@
 //! Runs the message-queue scenarios against the node's Rust API.
 
+use laneway_node::ErrorClass;
 use laneway_node::internal::Setting;
 use laneway_node::messages::{
     DEFAULT_PROJECT, Error, ErrorCode, Messages, NewMessage, NewQueue, NewRedrive, QueueKey, QueuePatch,
     QueueRef, QueueType, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest,
 };
-use laneway_node::{ErrorClass, FeatureLevel};
 use rand::Rng;
 
 use super::client::{Client, SimBroker};
@@ -36,7 +36,7 @@ const OVERLAP_SIZE: Size = Size {
     ..SIZE
 };
 
-/// A queue whose name starts with this gets `expiresAfter`, if the run's first level allows it.
+/// A queue whose name starts with this gets `expiresAfter`.
 const TEMPORARY: &str = "temporary-";
 
 /// Runs the scenarios in turn, from a random one on, until the faults are over.
@@ -48,10 +48,6 @@ pub(super) async fn run(mut connect: impl FnMut() -> Client) {
         None => (Scenario::ALL, SIZE),
     };
     for scenario in scenarios.into_iter().cycle().skip(first) {
-        let mut size = size;
-        if !client.broker.shared.has_level(FeatureLevel::RELEASE_0_6) {
-            size.sticky_percent = 0;
-        }
         match scenario.run(size, &mut connect).await {
             Ok(_) => client.broker.shared.count(scenario.name()),
             Err(why) => client
@@ -135,7 +131,7 @@ impl MessageBroker for SimBroker {
         // Partitions copy half of the queues only on demand. The name decides, so that a retry is the same.
         let expires =
             name.starts_with(TEMPORARY) || name.bytes().map(u32::from).sum::<u32>().is_multiple_of(2);
-        if expires && self.shared.first_level >= FeatureLevel::RELEASE_0_5 {
+        if expires {
             settings.set(Setting::EXPIRES_AFTER, Some(14 * 24 * 3600));
         }
         let new = NewQueue {

@@ -26,7 +26,7 @@ use laneway_node::messages::{
     DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueuePatch, QueueRef, ReceiveRequest,
     ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
 };
-use laneway_node::{ErrorClass, FeatureLevel, RequestError};
+use laneway_node::{ErrorClass, RequestError};
 
 use super::client::Client;
 use super::jobs::text;
@@ -106,8 +106,7 @@ async fn run_queue(connect: impl Fn() -> Client, parks: bool) -> Checked {
         queue: client.request_id(),
         dead_letters: client.request_id(),
         parks,
-        tenant: (parks && client.broker.shared.first_level >= FeatureLevel::RELEASE_0_8)
-            .then(|| "t".to_owned()),
+        tenant: parks.then(|| "t".to_owned()),
         ..Run::default()
     };
     for (name, policy) in [
@@ -405,12 +404,7 @@ impl Run {
     /// A job outside workflows, which may be cancelled while it runs.
     async fn run_job(&self, client: &mut Client) -> Checked<JobStatus> {
         let (key, mut job) = (client.request_id(), JobRequest::default());
-        let level = client
-            .broker
-            .call(async |node| Ok(node.feature_level()))
-            .await
-            .result;
-        if level.is_ok_and(|level| level >= FeatureLevel::RELEASE_0_5) && client.chance(60) {
+        if client.chance(60) {
             job.chosen_id = Some(JobId::of_chosen(&key, 0).0);
             job.retry.attempts_max = Some(1);
         }
@@ -512,7 +506,8 @@ impl Run {
                 let context = job.ok_or_else(|| format!("{received:?} is no job"))?;
                 let delivery = context.workflow.map(|id| (id, invoked..now_us()));
                 self.deliveries.borrow_mut().extend(delivery);
-                if client.chance(5) && self.give_back(&mut client, &received).await {
+                if client.chance(5) {
+                    self.give_back(&mut client, &received).await;
                     continue;
                 }
                 if context.confirm_start && !self.start(&mut client, &received, context.id).await? {
@@ -531,8 +526,8 @@ impl Run {
         Ok(())
     }
 
-    /// Releases a job for a second. Returns false if the feature level is too low for that.
-    async fn give_back(&self, client: &mut Client, received: &ReceivedMessage) -> bool {
+    /// Releases a job for a second.
+    async fn give_back(&self, client: &mut Client, received: &ReceivedMessage) {
         let action = SettleAction::Nack {
             delay_seconds: Some(1),
             error: None,
@@ -545,12 +540,9 @@ impl Run {
             .broker
             .on_queue(&self.queue, None, async move |api, queue, _| {
                 let extras = vec![Extras::of_reason(NackReason::Release)];
-                match api.settle_with(queue, request, extras, None).await {
-                    Err(error) if error.code.class() == ErrorClass::Invalid => Ok(false),
-                    result => result.map(|_| true),
-                }
+                api.settle_with(queue, request, extras, None).await
             });
-        release.await.unwrap_or(true)
+        drop(release.await);
     }
 
     /// Returns whether the job may run. [`judge_job`] checks that each run has used an attempt.

@@ -1,6 +1,5 @@
 //! Cancels jobs by a filter, behind a message that nobody has read, and checks the count.
 
-use laneway_node::FeatureLevel;
 use laneway_node::access::Principal;
 use laneway_node::internal::jobs::{JobAction, JobFilter, JobSelection};
 use laneway_node::internal::{Limit, Outgoing};
@@ -13,9 +12,6 @@ use crate::workload::messages::{Action, MessageBroker};
 const JOBS: usize = 5;
 
 pub(super) async fn run(mut client: Client) -> Checked {
-    if client.broker.shared.first_level < FeatureLevel::RELEASE_0_8 {
-        return Ok(());
-    }
     let queue = client.request_id();
     let mut settings = QueuePatch {
         visibility_seconds: Some(2),

@@ -4,7 +4,6 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use laneway_node::FeatureLevel;
 use laneway_node::internal::jobs::{DeliveryLog, Extras, JobId, JobRequest, JobState, JobStatus, LogLine};
 use laneway_node::internal::{Delivered, ReceiveContext, ReceiveMode};
 use laneway_node::messages::{DEFAULT_PROJECT, Receipt, ReceiveRequest, SettleAction, SettleRequest};
@@ -36,9 +35,6 @@ pub(super) async fn run(mut client: Client) -> Checked {
     until("creating a queue", STEP_MAX, create).await?;
     while client.broker.may_work().await {
         client.pause(100..=1_000).await;
-        if !client.broker.shared.has_level(FeatureLevel::RELEASE_0_9) {
-            continue;
-        }
         let mut job = JobRequest::default();
         job.retry.attempts_max = Some(ATTEMPTS_MAX);
         job.chosen_id = Some(JobId::of_chosen(&client.request_id(), 0).0);

@@ -6,7 +6,6 @@ use std::future::pending;
 
 use bytes::Bytes;
 use futures_util::future::try_join;
-use laneway_node::FeatureLevel;
 use laneway_node::internal::jobs::{Entry, EventId, JobEvent, JobId, JobRequest, NewEntries};
 use laneway_node::internal::{Delivered, ReceiveContext, ReceiveMode};
 use laneway_node::messages::{DEFAULT_PROJECT, QueueRef, ReceiveRequest, SettleError};
@@ -32,9 +31,6 @@ pub(super) async fn run(mut client: Client, mut reader: Client) -> Checked {
     until("creating a queue", STEP_MAX, create).await?;
     while client.broker.may_work().await {
         client.pause(100..=1_000).await;
-        if !client.broker.shared.has_level(FeatureLevel::RELEASE_0_9) {
-            continue;
-        }
         let job = JobRequest {
             chosen_id: Some(JobId::of_chosen(&client.request_id(), 0).0),
             ..JobRequest::default()

@@ -5,7 +5,6 @@ use std::cell::Cell;
 use std::future::pending;
 
 use futures_util::future::try_join;
-use laneway_node::FeatureLevel;
 use laneway_node::internal::jobs::{AttemptEnd, JobId, JobRequest, JobStatus};
 use laneway_node::internal::{Delivered, ReceiveContext, ReceiveMode};
 use laneway_node::messages::{DEFAULT_PROJECT, ReceiveRequest, SettleAction};
@@ -34,11 +33,8 @@ pub(super) async fn run(mut client: Client, worker: Client) -> Checked {
     let saw_first = Cell::new(None);
     let produce = async {
         while client.broker.may_work().await {
-            let level = client.broker.call(async |node| Ok(node.feature_level())).await;
-            if level.result.is_ok_and(|level| level >= FeatureLevel::RELEASE_0_7) {
-                run_job(&run, &mut client, &saw_first).await?;
-                client.broker.shared.count("job woken");
-            }
+            run_job(&run, &mut client, &saw_first).await?;
+            client.broker.shared.count("job woken");
             client.pause(100..=1_000).await;
         }
         run.is_done.set(true);

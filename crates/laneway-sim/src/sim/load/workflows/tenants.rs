@@ -4,7 +4,6 @@
 use std::ops::Range;
 
 use futures_util::future::try_join3;
-use laneway_node::FeatureLevel;
 use laneway_node::internal::Limit;
 use laneway_node::internal::workflows::WorkflowId;
 use laneway_node::messages::QueuePatch;
@@ -29,9 +28,6 @@ struct Round {
 
 pub(super) async fn run(connect: impl Fn() -> Client) -> Checked {
     let mut client = connect();
-    if client.broker.shared.first_level < FeatureLevel::RELEASE_0_8 {
-        return Ok(());
-    }
     // A long search fails if a count stays at zero.
     client.broker.shared.counts.borrow_mut().entry(HELD).or_default();
     let run = Run {
