@@ -30,9 +30,8 @@ pub use crate::released::restore;
 /// Among a backup's settings if its cluster required credentials.
 const AUTHENTICATION: &str = "authentication";
 
-/// Among a backup's settings from feature level 4 on. Releases 0.2 and 0.3 print a setting that they do not
-/// know as one that the backup needs, so the key is worded for that. A new format version would instead break
-/// their `ctl backup create`.
+/// Among a backup's settings since release 0.4. The key is worded for the releases before that, which print
+/// an unknown setting as one that the backup needs.
 pub const FEATURE_LEVEL: &str = "a newer release of Laneway, with feature level";
 
 /// Why this release cannot restore the backup, if a newer one wrote it.

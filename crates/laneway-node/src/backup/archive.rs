@@ -309,7 +309,7 @@ impl Archiving {
     }
 }
 
-/// Asks the catalog's leader for its report; `None` if it has no archive. Needs feature level 4.
+/// Asks the catalog's leader for its report; `None` if it has no archive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadReport;
 

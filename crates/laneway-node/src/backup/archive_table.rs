@@ -1,7 +1,6 @@
 //! What the catalog keeps for the archiver: the directories that hold its archive, and a request for a base.
 //!
-//! Each row's value is the cluster's id, so a restored copy ignores the rows. Writing one needs feature
-//! level 5.
+//! Each row's value is the cluster's id, so a restored copy ignores the rows.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

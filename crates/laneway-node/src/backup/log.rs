@@ -16,7 +16,7 @@ use crate::routing::{AtNode, Router, group_name};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Asks a node for the first entries of a range. Needs feature level 4.
+/// Asks a node for the first entries of a range.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadLog {
     group: PartitionId,

@@ -139,12 +139,8 @@ impl Foundation {
         }
         migrate::fence::fence(&*vfs, &dir, (!new).then_some(&identity)).map_err(in_dir)?;
         upgrade::make_private(&*vfs, &dir).map_err(in_dir)?;
-        let clock_guard = Arc::new(ClockGuard::open(
-            seams.clock,
-            Arc::clone(&vfs),
-            dir.clone(),
-            &config.settings,
-        ));
+        let clock_guard = ClockGuard::open(seams.clock, Arc::clone(&vfs), dir.clone(), &config.settings);
+        let clock_guard = Arc::new(clock_guard);
         seams.clock = clock_guard.clone();
         let (wal, recovery) = open_wal(&seams, wal_dir, &config.storage)?;
         if new && !recovery.partitions.is_empty() {

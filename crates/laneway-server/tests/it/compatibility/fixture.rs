@@ -106,8 +106,8 @@ pub(super) async fn check_finalized(name: &str, host: u8, check: impl AsyncFn(&F
     check(&fixture).await;
 }
 
-/// Runs `check` on nodes 1 and 2 of the fixture `name`, whose node 3 died at feature `level`. Finalizing needs
-/// every member, so the second run first starts that node, or removes it if its data is lost.
+/// Runs `check` on nodes 1 and 2 of the fixture `name`, whose node 3 died at feature `level`. Finalizing
+/// needs every member, so the second run first starts that node, or removes it if its data is lost.
 pub(super) async fn check_survivors(name: &str, level: u16, check: impl AsyncFn(&Fixture<'_>)) {
     let host = format!("127.0.2.{}", 150 + level);
     let receiver = claim(&host);
