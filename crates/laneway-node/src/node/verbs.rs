@@ -116,7 +116,6 @@ verbs! {
         4: lanes::plain::PlainCommand => replicas,
         5: lanes::dead_letters::Replay => lanes,
         6: lanes::dead_letters::DeleteDeadLetters => replicas,
-        7: dead_letters::listing::Newest => replicas,
         8: dead_letters::lanes::ReadDeadLetter => replicas,
         9: lanes::reports::queues::Sums => replicas,
         10: lanes::reports::queues::DescribeQueue => replicas,
@@ -176,8 +175,6 @@ verbs! {
         110: lanes::controls::diagnose::Diagnose => replicas,
         111: lanes::controls::diagnose::ReadHeader => replicas,
         112: lanes::controls::purge::PurgeLanes => replicas,
-        113: dead_letters::step::CountV1 => dead_letters,
-        114: dead_letters::step::StepV1 => dead_letters,
         121: messages::jobs::records::HasJob => replicas,
         122: messages::workflows::change::ChangeWorkflow => replicas,
         123: messages::workflows::read::ReadWorkflow => replicas,
@@ -284,6 +281,9 @@ verbs! {
         39: previous::ReadFullJob => replicas,
         197: previous::ReadLargeJob => replicas,
         188: previous::ReadLog => replicas,
+        7: dead_letters::listing::Newest => replicas,
+        113: dead_letters::step::CountV1 => dead_letters,
+        114: dead_letters::step::StepV1 => dead_letters,
     }
     at_node {
         15: cluster::Founded => cluster,
