@@ -28,7 +28,7 @@ use crate::path::dot_segment;
 const ANSWER_WAIT_DEFAULT: Duration = Duration::from_secs(35);
 
 /// A client works without these, so a proxy may hide them.
-const OPTIONAL_ROUTES: [&str; 3] = ["/livez", "/v1/routing", "/cluster/features"];
+const OPTIONAL_ROUTES: [&str; 3] = ["/health", "/livez", "/v1/routing"];
 
 /// Bytes of an unreadable answer that are shown.
 const SHOWN_BYTES_MAX: usize = 200;
@@ -338,22 +338,42 @@ impl Client {
         request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
         extra: Duration,
     ) -> Result<Answer, ClientError> {
-        let heartbeats = Notify::new();
-        let wanted = (self.tracker.is_some() && !extra.is_zero()).then_some(&heartbeats);
-        // The box keeps the future of every call small.
-        let exchange = Box::pin(self.exchange(request, wanted));
-        let answer = match &self.tracker {
-            Some(tracker) => {
-                tracker
-                    .track(extra, &|| key_of(request(self)), &heartbeats, exchange)
-                    .await?
-            }
-            None => exchange.await?,
-        };
+        let answer = self.execute_any_status(request, extra).await?;
         if answer.status.is_success() {
             Ok(answer)
         } else {
             Err(ClientError::Refused(answer.refusal()))
+        }
+    }
+
+    /// The node's health, also if it is not ready. `None` if a proxy hides or replaces the route.
+    pub(crate) async fn health(&self) -> Result<Option<laneway_wire::Health>, ClientError> {
+        let request = |node: &Self| node.request(Method::GET, "/health", Duration::ZERO);
+        let answer = self.execute_any_status(&request, Duration::ZERO).await?;
+        match serde_json::from_slice(&answer.body) {
+            Err(_) if matches!(answer.status.as_u16(), 502..=504) => {
+                Err(ClientError::Refused(answer.refusal()))
+            }
+            health => Ok(health.ok()),
+        }
+    }
+
+    async fn execute_any_status(
+        &self,
+        request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
+        extra: Duration,
+    ) -> Result<Answer, ClientError> {
+        let heartbeats = Notify::new();
+        let wanted = (self.tracker.is_some() && !extra.is_zero()).then_some(&heartbeats);
+        // The box keeps the future of every call small.
+        let exchange = Box::pin(self.exchange(request, wanted));
+        match &self.tracker {
+            Some(tracker) => {
+                tracker
+                    .track(extra, &|| key_of(request(self)), &heartbeats, exchange)
+                    .await
+            }
+            None => exchange.await,
         }
     }
 

@@ -10,6 +10,7 @@ mod details;
 mod fate;
 mod identity;
 mod job;
+mod level;
 mod log;
 mod lost_receives;
 mod memos;

@@ -21,7 +21,7 @@ pub struct LanewayError {
 impl LanewayError {
     /// The broker's code, such as `unauthorized`. The client's own are `invalid_argument`,
     /// `connection_failed`, `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout`, `closed`,
-    /// `wrong_type`, `unsupported`, `no_record`, `lock_lost` and `lock_timeout`.
+    /// `wrong_type`, `feature_level_too_low`, `no_record`, `lock_lost` and `lock_timeout`.
     pub fn code(&self) -> &str {
         &self.code
     }
@@ -91,14 +91,6 @@ impl LanewayError {
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new("invalid_argument", message)
-    }
-
-    pub(crate) fn needs_level_9(what: &str) -> Self {
-        let remedy = "upgrade the cluster, and finalize the upgrade";
-        Self::new(
-            "unsupported",
-            format!("{what} needs release 0.9 of the broker: {remedy}"),
-        )
     }
 
     pub(crate) fn bad_response(message: &str) -> Self {

@@ -75,9 +75,6 @@ impl Follower {
                 Err(error) if self.may_be_unsent && error.may_be_missing("job_not_found") => {
                     sleep(UNSENT_PAUSE).await
                 }
-                Err(error) if error.code() == "no_such_route" => {
-                    return Err(LanewayError::needs_level_9("following a job"));
-                }
                 result => return result,
             }
         }

@@ -118,7 +118,7 @@ impl Job {
         let (text, lease) = (text.as_ref(), &self.0.lease);
         if let Some(recording) = &lease.recording {
             recording.log(text);
-        } else if lease.hints.keeps_logs && self.record().is_some() {
+        } else if self.record().is_some() {
             lease
                 .reports
                 .values()

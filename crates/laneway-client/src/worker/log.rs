@@ -88,11 +88,6 @@ impl Entry for ProgressChange {
 
 impl Entry for Value {
     fn remove_log(&mut self) -> bool {
-        let had_log = self.as_object_mut().and_then(|item| item.remove("log")).is_some();
-        // A broker before 0.8 takes only receipts in a release.
-        if self.as_object().is_some_and(|item| item.len() == 1) {
-            *self = self["receipt"].take();
-        }
-        had_log
+        self.as_object_mut().and_then(|item| item.remove("log")).is_some()
     }
 }

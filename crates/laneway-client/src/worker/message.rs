@@ -40,7 +40,7 @@ pub(super) struct Content {
 pub(super) struct Lease {
     pub(super) worker: Arc<Worker>,
     pub(super) lane: Option<String>,
-    /// Those of its response. A broker before 0.4 sends none, and the default is safe for every queue.
+    /// Those of its response.
     pub(super) hints: WorkerHints,
     /// The node whose long poll brought it, which probably leads its partition.
     pub(super) node: Option<usize>,

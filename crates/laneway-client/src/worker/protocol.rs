@@ -161,7 +161,7 @@ impl Worker {
         Ok(verdicts_by_ack(acks, verdicts))
     }
 
-    /// Fails a job whose result alone is too large for a proxy or an earlier broker.
+    /// Fails a job whose result alone is too large for a proxy or the broker.
     async fn ack_with_results(&self, client: &Client, acks: &[JobAck]) -> Result<Vec<Verdict>, LanewayError> {
         let bytes = |ack: &JobAck| {
             let lines = ack.log.iter().flat_map(|log| &log.lines);
@@ -266,9 +266,7 @@ impl Worker {
             return Box::pin(self.sleep(&client, item, *delay)).await;
         }
         item["error"] = reason(failure).into();
-        if let Settlement::Nack(.., Some(reason)) = failure
-            && lease.hints.takes_reasons
-        {
+        if let Settlement::Nack(.., Some(reason)) = failure {
             item["reason"] = reason.as_str().into();
         }
         if let Some(delay) = delay {
@@ -293,7 +291,7 @@ impl Worker {
             let mut detailed = item.clone();
             details.add_to(&mut detailed);
             match self.settle_whole(client, verb, &[detailed]).await {
-                // A broker before 0.4 refuses the fields, and the failure must be reported all the same.
+                // A proxy may refuse a stack trace, and the failure must be reported all the same.
                 Err(error) if matches!(error.status(), Some(400 | 413)) => {}
                 result => return result,
             }
@@ -464,7 +462,7 @@ impl Worker {
 impl Lease {
     fn release_item(&self, index: usize, delay: Option<Duration>) -> Value {
         let log = self.reports.log(index);
-        let is_interrupted = self.hints.takes_reasons && self.reports.values().interrupted == Some(index);
+        let is_interrupted = self.reports.values().interrupted == Some(index);
         if log.is_none() && delay.is_none() && !is_interrupted {
             return json!(self.receipts[index]);
         }
@@ -555,8 +553,7 @@ impl Ack {
 }
 
 pub(super) fn fit_in_receive(acks: &[Ack]) -> bool {
-    let bytes: usize = acks.iter().map(Ack::result_bytes).sum();
-    bytes == 0 || bytes <= RESULTS_BYTES_MAX && acks.iter().all(|ack| ack.lease.hints.acks_take_results)
+    acks.iter().map(Ack::result_bytes).sum::<usize>() <= RESULTS_BYTES_MAX
 }
 
 impl Run {

@@ -45,9 +45,8 @@ impl Content {
         let declared_limit = name.and_then(|name| worker.attempt_limits.get(name));
         let mut retries = Retries::new(self.attempt, self.job.as_deref(), declared_limit.copied());
         if worker.runs_named_jobs() {
-            // From feature level 9, the broker says so for each job.
-            let is_told = lease.hints.takes_reasons && self.job.is_some();
-            retries.keeps_retrying |= !is_told && !worker.can_dead_letter;
+            // Only for a job with a record does the broker say so.
+            retries.keeps_retrying |= self.job.is_none() && !worker.can_dead_letter;
             retries.is_unknown = name.is_none_or(|name| !worker.job_names.contains(name));
         }
         retries

@@ -461,8 +461,7 @@ impl Runner {
             lease
                 .outlasts_outage
                 .store(self.may_outlast_outage(&content), SeqCst);
-            let _watched =
-                (lease.hints.can_watch && content.job.is_some()).then(|| shared.watcher.add(&lease, index));
+            let _watched = content.job.is_some().then(|| shared.watcher.add(&lease, index));
             let message = self.message(index, content);
             let mut handling = pin!(Details::watch(
                 shared.handle_in_middleware(handler, message, &lease)

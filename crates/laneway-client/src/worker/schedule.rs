@@ -12,7 +12,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Worker;
 use super::batch::Gatherer;
 use super::concurrency::Slots;
 use super::log::may_refuse_logs;
@@ -22,6 +21,7 @@ use super::protocol::{Ack, Run, Verdict, fit_in_receive};
 use super::run::{Handling, Phase, Progress, Shared};
 use super::suspects::Guard;
 use super::watch::Watcher;
+use super::{Worker, level};
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
 
@@ -86,6 +86,12 @@ pub(super) async fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<(), LanewayError> {
     worker.validate()?;
+    let mut stop = pin!(stop);
+    tokio::select! {
+        biased;
+        () = &mut stop => return Ok(()),
+        checked = Box::pin(level::check(&worker.queue.cluster)) => checked?,
+    }
     worker.identity = Some(worker.new_identity());
     worker.lost_receives = Arc::default();
     let mut concurrency = worker.concurrency.0.subscribe();
@@ -428,8 +434,8 @@ async fn retry_acks(worker: Arc<Worker>, acks: Vec<Ack>, error: LanewayError) ->
         *lock() = acks;
         result
     };
-    // Acks that made a receive too large are split when they go alone. An older broker refuses a
-    // receive with results, logs or prefetch.
+    // Acks that made a receive too large are split when they go alone. If the rest of a receive was invalid,
+    // they may still succeed.
     let is_for_logs = may_refuse_logs(&error) && lock().iter().any(Ack::has_logs);
     let failed = Some(error).filter(|error| !is_for_logs && !matches!(error.status(), Some(400 | 413)));
     worker.queue.cluster.retry(failed, None, attempt).await?;

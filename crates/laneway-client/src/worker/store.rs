@@ -114,14 +114,9 @@ impl Store {
     /// Makes it at a run's first use.
     pub(super) fn of(message: &Message) -> Result<Arc<Self>, Failure> {
         let (lease, record) = (&message.lease, message.content.job.as_deref());
-        if lease.recording.is_none() {
-            if !lease.hints.keeps_output {
-                return Err(LanewayError::needs_level_9("a job's memo or output").into());
-            }
-            if record.is_none() {
-                let text = "this job has no record for memos or output: send it with keep";
-                return Err(LanewayError::new("no_record", text).into());
-            }
+        if lease.recording.is_none() && record.is_none() {
+            let text = "this job has no record for memos or output: send it with keep";
+            return Err(LanewayError::new("no_record", text).into());
         }
         let mut values = lease.reports.values();
         // A clone may outlive its handler.
@@ -238,7 +233,6 @@ impl Store {
             code if code == "payload_too_large" || error.is_too_large() => {
                 Failure::DeadLetter(error.to_string())
             }
-            "no_such_route" => LanewayError::needs_level_9("a job's memo or output").into(),
             _ => error.into(),
         })
     }

@@ -129,8 +129,7 @@ fn draw_event(random: &mut StdRng) -> Event {
         0 => Event::Deploy,
         1 => Event::Cancel(random.random_range(0..24)),
         2 => Event::Concurrency(random.random_range(1..16)),
-        3 => Event::Downgrade,
-        4..7 => Event::Fault(
+        3..7 => Event::Fault(
             pick(random, &[Overloaded, NoQuorum, Lost, Late, Silent]),
             seconds(3),
         ),

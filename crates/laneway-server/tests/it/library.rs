@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use laneway_client::wire::queues::{QueueRequest, QueueType};
+use laneway_client::wire::queues::{QueueSettings, QueueType};
 use laneway_client::{Client, Cluster, Failure, Message, NewMessage, Pop, ProducerOptions, Push, Queue};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -25,12 +25,10 @@ pub(crate) async fn start() -> (TempDir, Broker) {
     let broker = Broker::in_process(&dir.path().join("data"));
     let configure = r#"POST /api/v1/configure {"queue":"q","options":{"dedupWindowSeconds":0}}"#;
     Http::new(&broker.url, "").until(200, "", configure).await;
-    let settings = &QueueRequest {
-        name: Some("q".into()),
-        kind: Some(QueueType::Fifo),
-        ..Default::default()
-    };
-    let create = |client: Client| async move { client.create_message_queue(settings).await };
+    let mut settings = QueueSettings::default();
+    (settings.name, settings.kind) = (Some("q".into()), Some(QueueType::Fifo));
+    let settings = &settings;
+    let create = |client: Client| async move { client.declare_message_queue(settings).await };
     cluster(&broker.url).request(create).await.unwrap();
     (dir, broker)
 }
@@ -125,7 +123,7 @@ async fn lost_responses_and_failed_handlers_repeat_and_reorder_nothing() {
     }
     let client = Client::new(&broker.url).unwrap();
     assert!(client.pop(&Pop::new("q")).await.unwrap().is_none());
-    let left = client.message_queue("q").peek(None, 10, None).await.unwrap();
+    let left = client.message_queue("q").peek_jobs(None, 10, None).await.unwrap();
     assert_eq!(left.messages, []);
 }
 

@@ -52,7 +52,7 @@ async fn backlog_fills_a_batch_whose_bad_messages_fail_alone_and_a_stop_releases
     let peek = async |name: &str| {
         client
             .message_queue(name)
-            .peek(None, 10, None)
+            .peek_jobs(None, 10, None)
             .await
             .unwrap()
             .messages

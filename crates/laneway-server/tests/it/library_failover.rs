@@ -266,7 +266,11 @@ async fn ctl_fails_over_and_repeats_only_what_is_safe() {
 
     first.set_rule(only("POST ", Action::LoseResponse));
     ctl(&nodes, "queue send jobs hello", 0, "");
-    let stored = client.message_queue("jobs").peek(None, 10, None).await.unwrap();
+    let stored = client
+        .message_queue("jobs")
+        .peek_jobs(None, 10, None)
+        .await
+        .unwrap();
     assert_eq!(stored.messages.len(), 1);
     first.set_rule(only("/pop/", Action::LoseResponse));
     ctl(&nodes, "pop lanes", 1, "may have been applied");

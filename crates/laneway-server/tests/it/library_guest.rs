@@ -42,30 +42,22 @@ async fn proxy(node: &Http, refuse: impl Fn(&str) -> Refusal + Send + 'static) -
 }
 
 #[tokio::test]
-async fn put_leaves_a_schedule_paused_also_on_a_broker_that_cannot_keep_it() {
+async fn put_leaves_a_schedule_paused() {
     let (_dir, broker, admin) = start().await;
     admin.expect(201, r#"POST /v1/queues {"name":"q"}"#).await;
-    let level_3 = (200, r#"{"level":3,"nodes":[]}"#);
-    let mut urls = vec![("new", broker.url.clone())];
-    for (name, features) in [("old", level_3), ("old-and-hidden", (403, "{}"))] {
-        let old = move |line: &str| match line.contains("keepPaused") {
-            true => Some((400, "{}")),
-            false => line.contains("/features").then_some(features),
-        };
-        urls.push((name, proxy(&admin, old).await));
-    }
-    for (name, url) in urls {
-        let (client, mut spec) = (Client::new(&url).unwrap(), ScheduleSpec::every(3600, "q", "1"));
-        for (given, expected) in [
-            (None, false),
-            (Some(true), true),
-            (None, true),
-            (Some(false), false),
-        ] {
-            spec.paused = given;
-            let put = client.put_schedule(name, &spec).await.unwrap();
-            assert_eq!(put.spec.paused, Some(expected), "{name} {given:?}");
-        }
+    let (client, mut spec) = (
+        Client::new(&broker.url).unwrap(),
+        ScheduleSpec::every(3600, "q", "1"),
+    );
+    for (given, expected) in [
+        (None, false),
+        (Some(true), true),
+        (None, true),
+        (Some(false), false),
+    ] {
+        spec.paused = given;
+        let put = client.put_schedule("s", &spec).await.unwrap();
+        assert_eq!(put.spec.paused, Some(expected), "{given:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use laneway_client::Expiry::Forever;
-use laneway_client::wire::queues::{QueueRequest, QueueType};
+use laneway_client::wire::queues::{QueueSettings, QueueType};
 use laneway_client::{Client, Cluster, Failure, Message, NewMessage, NewTimer, Push, Queue};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -17,12 +17,10 @@ const HOUR: Duration = Duration::from_secs(3600);
 async fn start() -> (TempDir, Broker, Cluster) {
     let (dir, broker, _, cluster) = crate::library_named_jobs::start().await;
     for (name, kind) in [("jobs", QueueType::Fifo), ("emails", QueueType::Standard)] {
-        let settings = &QueueRequest {
-            name: Some(name.into()),
-            kind: Some(kind),
-            ..Default::default()
-        };
-        let create = |client: Client| async move { client.create_message_queue(settings).await };
+        let mut settings = QueueSettings::default();
+        (settings.name, settings.kind) = (Some(name.into()), Some(kind));
+        let settings = &settings;
+        let create = |client: Client| async move { client.declare_message_queue(settings).await };
         cluster.request(create).await.unwrap();
     }
     (dir, broker, cluster)
@@ -64,7 +62,7 @@ async fn counts(broker: &Broker, queue: &str) -> [u64; 3] {
     let client = Client::new(&broker.url).unwrap();
     let counts = client
         .message_queue(queue)
-        .get()
+        .describe()
         .await
         .unwrap()
         .approximate

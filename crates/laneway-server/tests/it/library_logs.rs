@@ -59,15 +59,6 @@ async fn log_travels_with_every_outcome_and_holds_up_none() {
         });
         assert_eq!(log_of_all_outcomes(&proxy.url).await, None);
     }
-
-    let remove_hint = |response: &mut Value| {
-        if let Some(Value::Object(hints)) = response.get_mut("hints") {
-            hints.remove("keepsLogs");
-        }
-    };
-    let older = Proxy::start(&broker.url, remove_hint).await;
-    assert_eq!(log_of_all_outcomes(&older.url).await, None);
-    assert_eq!(logs_sent(&older, ""), 0);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt};
 use laneway_client::wire::workflows::{JobEvent, JobEventKind, JobState};
 use laneway_client::{Client, Cluster, Failure, Job, JobHandle, NewMessage};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::broker::WAIT_MAX;
 use crate::library_named_jobs::{start, working};
@@ -106,7 +106,7 @@ async fn output_shares_requests_and_is_stored_before_a_transaction() {
 }
 
 #[tokio::test]
-async fn refused_output_and_an_older_broker_fail_the_job_with_their_reason() {
+async fn refused_output_fails_the_job_with_its_reason() {
     let (_dir, broker, _, cluster) = start().await;
     let emit = |job: Job| async move { job.emit("a").await };
     let proxy = Proxy::start(&broker.url, |_| ()).await;
@@ -120,20 +120,6 @@ async fn refused_output_and_an_older_broker_fail_the_job_with_their_reason() {
         panic!("it was retried")
     };
     assert!(end.error.as_ref().unwrap().contains("at most 64 MiB"), "{end:?}");
-
-    let remove_hint = |response: &mut Value| {
-        if let Some(Value::Object(hints)) = response.get_mut("hints") {
-            hints.remove("keepsOutput");
-        }
-    };
-    let older = Proxy::start(&broker.url, remove_hint).await;
-    let give_up = move |job| async move {
-        emit(job)
-            .await
-            .map_err(|failure| Failure::DeadLetter(format!("{failure:?}")))
-    };
-    let end = run(&older.url, &cluster, give_up).await.pop().unwrap();
-    assert!(end.error.unwrap().contains("needs release 0.9"));
 
     let mut missing = cluster
         .job::<()>("00000000-0000-4000-8000-000000000000")

@@ -486,7 +486,7 @@ async fn middleware_runs_once_for_each_kind_of_send() {
 
     let stored = client
         .message_queue("q")
-        .peek(None, 100, None)
+        .peek_jobs(None, 100, None)
         .await
         .unwrap()
         .messages;

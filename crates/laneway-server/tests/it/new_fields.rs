@@ -1,6 +1,6 @@
 //! Clients and responses of different releases.
 
-use laneway_client::Client;
+use laneway_client::{Client, Cluster};
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, temp_dir};
@@ -11,7 +11,7 @@ use crate::proxy::Proxy;
 const GROUP_RATE: &str = "/api/v1/consumer-groups/g/queues/lanes/rate";
 
 /// Creates one of everything whose settings a response repeats.
-async fn fill(url: &str) -> Http {
+async fn fill(url: &str) {
     let (http, rate) = (
         Http::ready(url, "").await,
         json!({"count": 10, "per": 1, "burst": 0}),
@@ -35,7 +35,6 @@ async fn fill(url: &str) -> Http {
         let (status, body) = http.send(line).await;
         assert!(status < 300, "{line}: {body}");
     }
-    http
 }
 
 fn add_fields(json: &mut Value) {
@@ -80,40 +79,24 @@ async fn ctl_reads_responses_that_have_new_fields() {
     }
 }
 
-#[tokio::test]
-async fn burst_is_omitted_only_for_old_rust_clients_and_only_if_the_node_is_told_to() {
-    for (omits, burst) in [("true", Value::Null), ("false", json!(0))] {
-        let dir = temp_dir();
-        let variables = [
-            ("LANEWAY_WEBHOOKS_ALLOW", "127.0.0.1"),
-            ("LANEWAY_HTTP_OMIT_BURST_FOR_OLD_CLIENTS", omits),
-        ];
-        let broker = Broker::start_with(&dir.path().join("data"), &variables);
-        // Like the Rust client of release 0.3, it sends no `User-Agent`.
-        let old = fill(&broker.url).await;
-        for path in [
-            "/v1/queues",
-            "/v1/queues/q",
-            GROUP_RATE,
-            "/api/v1/resources/group-rates",
-            "/api/v1/consumer-groups",
-        ] {
-            let text = old.expect(200, &format!("GET {path}")).await.to_string();
-            assert!(text.contains(r#""count":10"#), "{path}: {text}");
-            assert_eq!(text.contains("burst"), !burst.is_null(), "{path}: {text}");
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_stops_on_a_cluster_below_the_previous_release() {
+    let dir = temp_dir();
+    let broker = Broker::start(&dir.path().join("data"));
+    let proxy = Proxy::start(&broker.url, |json| {
+        if let Some(level) = json.get_mut("featureLevel") {
+            *level = json!(8);
         }
-
-        // Writing back what was read changes no burst.
-        let limits = old.expect(200, "GET /v1/queues/q").await["limits"].take();
-        assert_eq!(limits["rate"]["burst"], burst);
-        old.expect(200, &format!("PATCH /v1/queues/q {}", json!({"limits": limits})))
-            .await;
-        old.expect(200, &format!("PUT {GROUP_RATE} {}", limits["rate"]))
-            .await;
-        let new = Client::new(&broker.url).unwrap();
-        let limits = new.message_queue("q").describe().await.unwrap().limits.unwrap();
-        let of_group = new.group_rate("g", "lanes").await.unwrap().rate;
-        let rates = [limits.rate, limits.per_key.unwrap().rate, of_group];
-        assert_eq!(rates.map(|rate| rate.unwrap().burst), [Some(0); 3]);
-    }
+    })
+    .await;
+    let cluster = Cluster::new([Client::new(&proxy.url).unwrap()]).unwrap();
+    let worker = cluster.message_queue("q").worker();
+    let run = worker.run(|_| async { Ok(()) }, std::future::pending());
+    let error = run.await.unwrap_err();
+    assert_eq!(error.code(), "feature_level_too_low");
+    let text = error.to_string();
+    assert!(
+        text.contains("level 8") && text.contains("cluster finalize"),
+        "{text}"
+    );
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use laneway_client::wire::{
     AckStatus, ConfigureRequest, Given, Int, PopResponse, PushStatus, QueueOptionsPatch, Text,
 };
-use laneway_client::{Ack, Client, DeadLetterQuery, Pop, Push, Start};
+use laneway_client::{Ack, Client, DeadLetterQuery, DeadLetterScope, Pop, Push, Start};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::broker::{Broker, output};
@@ -107,7 +107,7 @@ async fn messages_leases_and_dead_letters_survive_kill() {
         before.offsets
     );
     let dead = client
-        .dead_letters(&DeadLetterQuery::default())
+        .dead_letters_in(&DeadLetterQuery::default(), &DeadLetterScope::default())
         .await
         .unwrap()
         .messages;

@@ -17,9 +17,7 @@ fn attempt(case: &Value) -> Attempt {
     let mut job = ReceivedJob::default();
     (job.max_attempts, job.unstarted) = (number("sentLimit"), number("unstarted"));
     job.has_backoff = case["hasBackoff"] == true;
-    job.keeps_retrying = case["keepsRetrying"]
-        .as_bool()
-        .unwrap_or_else(|| case["queueLimit"] == 0);
+    job.keeps_retrying = case["keepsRetrying"] == true;
     let job = Some(&job).filter(|_| case["kind"] == "job");
     let mut retries = Retries::new(number("attempt").unwrap(), job, number("declaredLimit"));
     retries.is_unknown = case["ended"] == "unknownJob";

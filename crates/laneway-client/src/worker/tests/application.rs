@@ -73,8 +73,6 @@ pub(super) enum Event {
     Begin(Fault),
     Deploy,
     Kill,
-    /// The address now leads to a broker of an earlier release.
-    Downgrade,
     Cancel(usize),
     Concurrency(usize),
 }
@@ -221,7 +219,6 @@ impl Process {
                         .await,
                 );
             }
-            Event::Downgrade => with_broker(|broker| broker.is_older = true),
             Event::Kill => self.kill(Duration::ZERO),
             Event::Cancel(index) => with_broker(|broker| {
                 if !broker.jobs[index].has_ended() {

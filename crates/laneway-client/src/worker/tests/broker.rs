@@ -46,8 +46,6 @@ pub(super) struct Broker {
     pub(super) leased_max: usize,
     /// The last part of each request's path.
     pub(super) requests: Vec<String>,
-    /// It knows neither results in receives nor prefetch.
-    pub(super) is_older: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -130,10 +128,9 @@ impl Broker {
             .filter(|(_, job)| job.is_ready(now));
         let mut jobs: Vec<_> = ready.take(count("maxMessages")).collect();
         let declared = header(JOB_ATTEMPTS_HEADER);
-        let may_wait = !self.is_older
-            && jobs
-                .iter()
-                .all(|(_, job)| job.attempts == 0 && !job.plan.is_unique && job.known_limit(declared) >= 5);
+        let may_wait = jobs
+            .iter()
+            .all(|(_, job)| job.attempts == 0 && !job.plan.is_unique && job.known_limit(declared) >= 5);
         if !may_wait {
             jobs.truncate(count("maxMessages") - count("prefetch"));
         }
@@ -146,11 +143,7 @@ impl Broker {
         self.leased_max = self
             .leased_max
             .max(self.jobs.iter().filter(|job| job.is_leased()).count());
-        let hints = json!({
-            "mayPrefetch": false, "needsBackoff": false,
-            "acksTakeResults": !self.is_older, "mayPrefetchJobs": may_wait,
-            "takesReasons": !self.is_older, "canWatch": !self.is_older, "keepsOutput": true,
-        });
+        let hints = json!({"mayPrefetch": false, "needsBackoff": false, "mayPrefetchJobs": may_wait});
         json!({"messages": messages, "acks": acks, "hints": hints})
     }
 

@@ -50,6 +50,10 @@ pub(crate) async fn send(request: reqwest::RequestBuilder) -> Result<Response, C
 
 async fn respond(request: &Request) -> Option<(u16, Value)> {
     let verb = request.url().path().rsplit('/').next().unwrap();
+    if verb == "health" {
+        let health = json!({"status": "healthy", "engine": "laneway", "version": "", "featureLevel": 9});
+        return Some((200, health));
+    }
     let bytes = request.body().and_then(reqwest::Body::as_bytes);
     let body: Value = serde_json::from_slice(bytes.unwrap_or(b"{}")).unwrap();
     let items = items(&body);
@@ -63,11 +67,8 @@ async fn respond(request: &Request) -> Option<(u16, Value)> {
     let deadline = Instant::now() + seconds(body["waitTime"].as_u64().unwrap_or(0));
     sleep(LATENCY).await;
     with_broker(|broker| broker.requests.push(verb.to_owned()));
-    let is_new = body["results"].is_array() || body["prefetch"].is_number();
-    assert!(!is_new || body["waitTime"] == 0, "{body}");
-    if (is_new || verb == "watch") && with_broker(|broker| broker.is_older) {
-        return refuse(400, "invalid_request");
-    }
+    let must_not_wait = body["results"].is_array() || body["prefetch"].is_number();
+    assert!(!must_not_wait || body["waitTime"] == 0, "{body}");
     if verb == "memos" && with_broker(|broker| broker.leased(&body["receipt"]).is_none()) {
         return refuse(409, "receipt_expired");
     }

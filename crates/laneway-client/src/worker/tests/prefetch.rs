@@ -54,16 +54,10 @@ fn without_prefetch_each_result_goes_with_the_next_receive() {
 }
 
 #[test]
-fn an_older_broker_gets_results_in_acks_and_no_prefetch() {
-    let broker = backlog(&[]).after(0, Event::Downgrade).run();
-    assert_eq!((broker.leased_max, count(&broker, "ack")), (1, QUICK));
-}
-
-#[test]
 fn a_refused_receive_loses_no_outcome() {
     let faults =
         [Fault::SmallProxy, Fault::Overloaded, Fault::LowDisk].map(|fault| Event::Fault(fault, seconds(3)));
-    for event in faults.into_iter().chain([Event::Downgrade]) {
+    for event in faults {
         let mut scenario = backlog(&[]);
         scenario.events.push((Duration::from_millis(100), event));
         for job in scenario.run().jobs {
