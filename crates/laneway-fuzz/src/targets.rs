@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use laneway_node::messages::Attribute;
 use laneway_raft::check_peer_bytes;
-use laneway_server::config::{Config, parse_cluster, parse_node};
 use laneway_storage::check_backlog_bytes;
 use laneway_storage::checkpoint::{check_checkpoint_bytes, check_manifest_bytes};
 use laneway_storage::codec::{decode_catalog_entry, decode_entry, frames};
@@ -170,18 +169,8 @@ fn filter(input: &[u8]) {
 }
 
 fn config(input: &[u8]) {
-    let text = String::from_utf8_lossy(input);
-    let path = Path::new("x.toml");
-    let cluster = parse_cluster(path, &text).map_err(|error| error.to_string());
-    let node = parse_node(path, &text).map_err(|error| error.to_string());
-    if cluster.is_ok() || node.is_ok() {
-        let checked = Config::check(
-            &cluster.unwrap_or_default(),
-            path,
-            &node.unwrap_or_default(),
-            path,
-        );
-        format_result(checked.err().map(|error| error.to_string()));
+    for error in laneway_server::config::fuzz_files(&String::from_utf8_lossy(input)) {
+        format_result(error.to_string());
     }
 }
 

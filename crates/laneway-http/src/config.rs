@@ -46,8 +46,6 @@ pub struct HttpConfig {
     pub overflow_connections_max: usize,
     /// Origins whose pages may call the node from a browser. Default: none.
     pub allowed_origins: Vec<Origin>,
-    /// Leaves a rate's `burst` out of responses to the Rust clients of releases before 0.5. Default: off.
-    pub omit_burst_for_old_clients: bool,
     /// Requires credentials and accepts API keys, which need the node's master key. Default: off.
     pub api_keys: bool,
     /// Default: plain text only.
@@ -89,7 +87,6 @@ impl Default for HttpConfig {
             shared_responses: None,
             overflow_connections_max: 64,
             allowed_origins: Vec::new(),
-            omit_burst_for_old_clients: false,
             api_keys: false,
             tls: Acceptor::default(),
             certificates: None,
@@ -105,7 +102,6 @@ impl Default for HttpConfig {
 
 /// How the SQS API writes queue URLs and ARNs.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct SqsSettings {
     /// Default `us-east-1`.
     pub region: String,

@@ -28,7 +28,6 @@ pub(crate) mod body;
 pub(crate) mod counts;
 mod failure_log;
 mod hints;
-mod old_clients;
 pub(crate) mod pacing;
 pub(crate) mod peak;
 mod shedding;
@@ -59,8 +58,6 @@ pub(crate) struct Gateway {
     principal: Option<Principal>,
     /// The body is received even when the memory is full.
     pub(crate) is_essential: bool,
-    omits_burst: bool,
-    packs_job_options: bool,
     receive_context: Option<Arc<ReceiveContext>>,
 }
 
@@ -122,8 +119,6 @@ impl Gateway {
             has_local_peer: false,
             principal: None,
             is_essential: false,
-            omits_burst: false,
-            packs_job_options: false,
             receive_context: None,
         }
     }

@@ -1,7 +1,5 @@
 //! Reading and writing JSON bodies. A parse error names the path of the bad value.
 
-pub(crate) mod settings;
-
 use std::cell::Cell;
 
 use axum::http::{HeaderValue, StatusCode, header};

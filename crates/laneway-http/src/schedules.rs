@@ -20,10 +20,9 @@ const QUEUE_NAME_BYTES_MAX: usize = 80;
 
 pub(crate) async fn put(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let name = Segments::of(request.uri().path()).get(2);
-    let (mut call, name) = (Call::read(gateway, request, &["keepPaused"]).await?, name?);
+    let (call, name) = (Call::read(gateway, request, &["keepPaused"]).await?, name?);
     call.caller().check(Permission::Send)?;
-    let mut spec: wire::ScheduleSpec = call.body()?;
-    call.gateway.unpack_job_options(&mut spec.message)?;
+    let spec: wire::ScheduleSpec = call.body()?;
     let caller = call.caller();
     let asks_to_resume = call.query.text("keepPaused").is_some() && !call.query.flag("keepPaused");
     let keeps_paused = spec.paused.is_none() && !asks_to_resume;
@@ -206,7 +205,6 @@ fn to_wire(call: &Call, schedule: Schedule) -> wire::Schedule {
     response.message_hidden = content.is_none();
     let Content { body, attributes } = content.unwrap_or_default();
     (spec.message.body, spec.message.attributes) = (body, attributes);
-    call.gateway.pack_job_options(&mut spec.message);
     (response.name, response.spec) = (schedule.name, spec);
     response.created_at = stamp::millis(schedule.created);
     response.updated_at = stamp::millis(schedule.updated);

@@ -3,17 +3,13 @@
 //! `raw` has the files as written. `Setup` is what they mean, with every range proven.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub(crate) use keys::{DevKey, MASTER_KEY_FILE, read_master_keys};
 pub use keys::{ENCRYPTION_KEY_FILE, own_key};
 pub(crate) use parse::{decode, in_plain_words};
-pub use raw::{RawClusterLimits, RawClusterNode, RawGroupStart, RawRaft, RawStorage};
 pub(crate) use setup::Setup;
 pub(crate) use sources::Sources;
-
-pub use crate::released::Config;
-pub use crate::released::raw::{RawCluster, RawHttp, RawNode, RawNodeLimits, parse_cluster, parse_node};
 
 mod archive;
 mod check;
@@ -84,6 +80,18 @@ pub enum ConfigError {
         /// The range.
         wanted: String,
     },
+}
+
+/// For the fuzzer: parses `text` as each of the two files, checks what parses, and returns the errors.
+pub fn fuzz_files(text: &str) -> Vec<ConfigError> {
+    let (path, mut errors) = (Path::new("x.toml"), Vec::new());
+    let cluster = parse::cluster_file(path, text).map_err(|error| errors.push(error));
+    let node = parse::node_file(path, text).map_err(|error| errors.push(error));
+    if cluster.is_ok() || node.is_ok() {
+        let (cluster, node) = (cluster.unwrap_or_default(), node.unwrap_or_default());
+        errors.extend(Setup::check(&cluster, path, &node, path).err());
+    }
+    errors
 }
 
 #[cfg(test)]

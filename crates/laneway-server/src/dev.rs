@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::config::tyo::TyoSetup;
 use crate::logging::{FILTER_VARIABLE, LogFormat, output};
-pub use crate::released::dev::run;
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 pub(crate) use apply::Apply;
 pub(crate) use clock::{describe as describe_offset, refuse_moved_clock};

@@ -24,7 +24,6 @@ mod otlp;
 mod outbox;
 mod peer_transport;
 mod platform;
-mod released;
 mod reload;
 mod restore;
 pub mod run;

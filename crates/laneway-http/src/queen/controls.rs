@@ -34,7 +34,7 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 
 pub(crate) async fn patch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (queue, received) = receive(&gateway, request).await?;
-    let body: wire::LaneControlsPatch = json::parse(&json::settings::without_repeats(&received.bytes))?;
+    let body: wire::LaneControlsPatch = json::parse(&received.bytes)?;
     drop(received);
     let patch = ControlsPatch {
         paused: body.paused,

@@ -16,6 +16,7 @@ use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{Segments, check_names};
 use crate::query::Query;
+use crate::queues::controls::rate_to_wire;
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let query = Query::parse(request.uri().query().unwrap_or_default())?;
@@ -53,12 +54,7 @@ pub(crate) async fn set(gateway: Gateway, request: Request) -> Result<Response, 
         given.burst.map(|burst| Int(burst.into())),
         0..=given.count,
     )?;
-    let mut rate = Rate::new(given.count, given.per).with_burst(given.burst);
-    if gateway.omits_burst() {
-        let stored = gateway.node.lane_controls().rates(Some(&names.0)).await;
-        let stored = stored.iter().find(|stored| stored.group == names.1);
-        rate = gateway.keep_omitted_burst(rate, stored.map(|stored| stored.rate));
-    }
+    let rate = Rate::new(given.count, given.per).with_burst(given.burst);
     Ok(AuditNote::body(&given, false).on_result(change(&gateway, names, Some(rate)).await))
 }
 
@@ -93,11 +89,11 @@ fn names(request: &Request) -> Result<(String, String), ApiError> {
 }
 
 /// Rates to show beside their groups, sorted by queue and group.
-pub(crate) struct Rates(Vec<GroupRate>, Gateway);
+pub(crate) struct Rates(Vec<GroupRate>);
 
 impl Rates {
     pub(crate) async fn read(gateway: &Gateway, queue: Option<&str>) -> Self {
-        Self(gateway.node.lane_controls().rates(queue).await, gateway.clone())
+        Self(gateway.node.lane_controls().rates(queue).await)
     }
 
     pub(crate) fn add_to<T>(&self, row: T, queue: &str, group: &str) -> WithRate<T> {
@@ -105,7 +101,7 @@ impl Rates {
             .0
             .binary_search_by_key(&(queue, group), |rate| (&rate.queue, &rate.group));
         let found = found.ok().map(|at| &self.0[at]);
-        let rate = found.map(|found| self.1.rate_to_wire(found.rate));
+        let rate = found.map(|found| rate_to_wire(found.rate));
         WithRate::new(row, rate, found.is_some_and(|found| found.throttled))
     }
 

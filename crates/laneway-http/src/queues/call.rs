@@ -122,11 +122,6 @@ impl Call {
         Segments::of(self.parts.uri.path()).get(at)
     }
 
-    /// The body of a call that creates or changes a queue.
-    pub(crate) fn settings<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
-        parse(&json::settings::without_repeats(&self.body.bytes))
-    }
-
     /// The queue in the path, if the caller may use it.
     pub(crate) async fn queue(&self) -> Result<QueueRef, ApiError> {
         let text = self.segment(2)?;

@@ -25,18 +25,9 @@ pub(super) fn write(
             let per_key = limits
                 .per_key
                 .map(|key| limit("limits.perKey.", key.rate, key.max_in_flight));
-            let keep_burst = |mut limit: Limit, stored: fn(&Queue) -> Limit| {
-                let stored = current.and_then(|queue| stored(queue).rate);
-                limit.rate = limit
-                    .rate
-                    .map(|rate| call.gateway.keep_omitted_burst(rate, stored));
-                limit
-            };
             patch.set_limits(
-                keep_burst(limit("limits.", limits.rate, limits.max_in_flight)?, Queue::limit),
-                per_key
-                    .transpose()?
-                    .map(|limit| keep_burst(limit, Queue::key_limit)),
+                limit("limits.", limits.rate, limits.max_in_flight)?,
+                per_key.transpose()?,
             );
         }
     }
@@ -156,19 +147,14 @@ pub(super) fn check(
     Err(ApiError::bad_request(problem))
 }
 
-pub(super) fn describe(
-    call: &Call,
-    queue: &Queue,
-    counts: Option<ControlCounts>,
-    info: &mut wire::QueueInfo,
-) {
+pub(super) fn describe(queue: &Queue, counts: Option<ControlCounts>, info: &mut wire::QueueInfo) {
     let on_exhausted = if queue.parks() {
         OnExhausted::Park
     } else {
         OnExhausted::DeadLetter
     };
     info.on_exhausted = queue.is_fifo().then_some(on_exhausted);
-    info.limits = Some(limits(call, queue)).filter(|limits| *limits != wire::QueueLimits::default());
+    info.limits = Some(limits(queue)).filter(|limits| *limits != wire::QueueLimits::default());
     info.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
     info.dead_letter_on_retention = queue.has(Flag::DeadLetterOnRetention);
     info.fair_groups = queue.has(Flag::FairGroups);
@@ -177,18 +163,24 @@ pub(super) fn describe(
     info.jobs = counts.map(control_counts);
 }
 
-fn limits(call: &Call, queue: &Queue) -> wire::QueueLimits {
-    let parts = |limit: Limit| {
-        (
-            limit.rate.map(|rate| call.gateway.rate_to_wire(rate)),
-            limit.in_flight_max,
-        )
-    };
-    let (mut limits, mut per_key) = (wire::QueueLimits::default(), wire::KeyLimits::default());
-    (limits.rate, limits.max_in_flight) = parts(queue.limit());
-    (per_key.rate, per_key.max_in_flight) = parts(queue.key_limit());
-    limits.per_key = queue.key_limit().is_set().then_some(per_key);
+fn limits(queue: &Queue) -> wire::QueueLimits {
+    let (mut limits, whole) = (wire::QueueLimits::default(), limit_to_wire(queue.limit()));
+    (limits.rate, limits.max_in_flight) = (whole.rate, whole.max_in_flight);
+    limits.per_key = Some(queue.key_limit())
+        .filter(|limit| limit.is_set())
+        .map(limit_to_wire);
     limits
+}
+
+pub(super) fn limit_to_wire(limit: Limit) -> wire::KeyLimits {
+    let mut shown = wire::KeyLimits::default();
+    shown.rate = limit.rate.map(rate_to_wire);
+    shown.max_in_flight = limit.in_flight_max;
+    shown
+}
+
+pub(crate) fn rate_to_wire(rate: Rate) -> wire::Rate {
+    wire::Rate::new(rate.count, rate.per_seconds).with_burst(rate.burst)
 }
 
 fn control_counts(counts: ControlCounts) -> wire::JobCounts {

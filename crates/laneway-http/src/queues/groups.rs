@@ -27,7 +27,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
     let mut body = wire::QueueGroupPage::default();
     for counts in page.items {
         let mut row = wire::QueueGroup::default();
-        row.settings = settings(&call, &queue, &counts.group);
+        row.settings = settings(&queue, &counts.group);
         row.waiting = counts.waiting;
         row.in_flight = counts.in_flight;
         row.delayed = counts.delayed;
@@ -45,7 +45,7 @@ pub(crate) async fn pause(gateway: Gateway, request: Request) -> Result<Response
     let body: wire::GroupPauseRequest = call.body()?;
     let group = &body.group_id;
     let changed = call.messages().pause_group(&queue, group, body.seconds).await;
-    Ok(respond(&call, AuditNote::body(&body, false), group, changed))
+    Ok(respond(AuditNote::body(&body, false), group, changed))
 }
 
 pub(crate) async fn resume(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -54,7 +54,7 @@ pub(crate) async fn resume(gateway: Gateway, request: Request) -> Result<Respons
     let body: wire::GroupRequest = call.body()?;
     let group = &body.group_id;
     let changed = call.messages().resume_group(&queue, group).await;
-    Ok(respond(&call, AuditNote::body(&body, false), group, changed))
+    Ok(respond(AuditNote::body(&body, false), group, changed))
 }
 
 pub(crate) async fn limit(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -64,7 +64,7 @@ pub(crate) async fn limit(gateway: Gateway, request: Request) -> Result<Response
     let limit = controls::limit("", body.rate, body.max_in_flight)?;
     let group = &body.group_id;
     let changed = call.messages().limit_group(&queue, group, limit).await;
-    Ok(respond(&call, AuditNote::body(&body, false), group, changed))
+    Ok(respond(AuditNote::body(&body, false), group, changed))
 }
 
 pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -78,8 +78,8 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
 }
 
 /// The own limits of a queue's groups.
-pub(super) fn limits(call: &Call, queue: &Queue) -> BTreeMap<String, wire::KeyLimits> {
-    let entry = |(group, limit): (&str, Limit)| (group.to_owned(), shown_limit(call, limit));
+pub(super) fn limits(queue: &Queue) -> BTreeMap<String, wire::KeyLimits> {
+    let entry = |(group, limit): (&str, Limit)| (group.to_owned(), controls::limit_to_wire(limit));
     queue.group_limits().map(entry).collect()
 }
 
@@ -105,27 +105,20 @@ pub(crate) fn paused(call: &Call) -> Vec<wire::PausedGroup> {
     rows
 }
 
-fn respond(call: &Call, note: AuditNote, group: &str, changed: Result<Arc<Queue>, Error>) -> Response {
-    note.on_v1_result(changed.map(|queue| json::response(StatusCode::OK, &settings(call, &queue, group))))
+fn respond(note: AuditNote, group: &str, changed: Result<Arc<Queue>, Error>) -> Response {
+    note.on_v1_result(changed.map(|queue| json::response(StatusCode::OK, &settings(&queue, group))))
 }
 
-fn settings(call: &Call, queue: &Queue, group: &str) -> wire::GroupSettings {
+fn settings(queue: &Queue, group: &str) -> wire::GroupSettings {
     let pause = queue.group_pause(group);
     let mut shown = wire::GroupSettings::default();
     group.clone_into(&mut shown.group_id);
     shown.paused = pause.is_some();
     shown.paused_until = pause.and_then(shown_end);
-    shown.limit = queue.group_limit(group).map(|limit| shown_limit(call, limit));
+    shown.limit = queue.group_limit(group).map(controls::limit_to_wire);
     shown
 }
 
 fn shown_end(until: WallTime) -> Option<String> {
     (until != UNTIL_RESUMED).then(|| stamp::millis(until))
-}
-
-fn shown_limit(call: &Call, limit: Limit) -> wire::KeyLimits {
-    let mut shown = wire::KeyLimits::default();
-    shown.rate = limit.rate.map(|rate| call.gateway.rate_to_wire(rate));
-    shown.max_in_flight = limit.in_flight_max;
-    shown
 }

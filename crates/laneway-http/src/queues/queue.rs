@@ -19,7 +19,7 @@ use crate::{json, sqs, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let mut body: wire::QueueSettings = call.settings()?;
+    let mut body: wire::QueueSettings = call.body()?;
     let name = body
         .name
         .take()
@@ -86,7 +86,7 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::QueueSettings = call.settings()?;
+    let body: wire::QueueSettings = call.body()?;
     let queue = call.queue().await?;
     let current = call.messages().queue(&queue).await?;
     if body.name.as_ref().is_some_and(|name| *name != current.name) {
@@ -186,7 +186,7 @@ fn queue_type(kind: wire::QueueType) -> QueueType {
 async fn respond(call: &Call, status: StatusCode, stored: Arc<Queue>) -> Response {
     let mut queue = with_counts(call, std::slice::from_ref(&stored)).await.remove(0);
     sqs::settings::describe(&stored, &mut queue);
-    queue.group_limits = groups::limits(call, &stored);
+    queue.group_limits = groups::limits(&stored);
     // Autoscalers act on the counts of one queue, and would take a lower bound for a short backlog.
     queue.approximate.take_if(|_| counts_are_partial());
     queue.jobs.take_if(|_| counts_are_partial());
@@ -203,16 +203,11 @@ async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::QueueInfo>
         counts.unwrap_or_default().into_iter(),
         jobs.unwrap_or_default().into_iter(),
     );
-    let describe = |queue: &Arc<Queue>| to_wire(call, queue, counts.next(), jobs.next());
+    let describe = |queue: &Arc<Queue>| to_wire(queue, counts.next(), jobs.next());
     queues.iter().map(describe).collect()
 }
 
-fn to_wire(
-    call: &Call,
-    queue: &Queue,
-    counts: Option<QueueCounts>,
-    jobs: Option<ControlCounts>,
-) -> wire::QueueInfo {
+fn to_wire(queue: &Queue, counts: Option<QueueCounts>, jobs: Option<ControlCounts>) -> wire::QueueInfo {
     let settings = &queue.settings;
     let mut info = wire::QueueInfo::default();
     info.id = queue.id.to_string();
@@ -250,6 +245,6 @@ fn to_wire(
         dead_lettered: counts.dead_lettered,
         oldest_visible_age_ms: counts.oldest_visible_age_ms.unwrap_or(0),
     });
-    controls::describe(call, queue, jobs, &mut info);
+    controls::describe(queue, jobs, &mut info);
     info
 }

@@ -121,7 +121,7 @@ async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Resp
     let caller = guard::admit(gateway, route, request.uri(), request.headers()).await;
     let gateway = &match caller.and_then(|caller| Ok((caller, essential::admit(route, &request)?))) {
         Ok((caller, is_essential)) => {
-            let mut gateway = gateway.for_caller(caller).for_client(request.headers());
+            let mut gateway = gateway.for_caller(caller);
             gateway.is_essential = is_essential;
             gateway
         }

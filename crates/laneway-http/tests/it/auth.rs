@@ -1,7 +1,7 @@
 //! A broker that asks for tokens.
 
 use jsonwebtoken::{EncodingKey, Header, encode};
-use laneway_http::{Auth, HttpOptions, TokenRules};
+use laneway_http::{Auth, HttpConfig, TokenRules};
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, messages};
@@ -13,9 +13,9 @@ const READER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJyb2xlIjoicmVhZC1vb
 
 #[tokio::test(start_paused = true)]
 async fn requests_without_the_right_token_do_nothing() {
-    let broker = Broker::start_with(HttpOptions {
+    let broker = Broker::start_with(HttpConfig {
         auth: Auth::new(SECRET, &TokenRules::default()),
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     })
     .await;
     broker.get("/livez").await.expect(200);
@@ -42,9 +42,9 @@ async fn requests_without_the_right_token_do_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_name_who_pushed_them() {
-    let broker = Broker::start_with(HttpOptions {
+    let broker = Broker::start_with(HttpConfig {
         auth: Auth::new(SECRET, &TokenRules::default()),
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     })
     .await;
     let claims = json!({"sub": "shop \"1\"", "role": "read-write", "exp": 32_503_680_000u64});

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use laneway_http::HttpOptions;
+use laneway_http::HttpConfig;
 use serde_json::json;
 
 use crate::broker::{Broker, messages};
 
 /// A broker with a queue, a lease and a dead letter.
 async fn busy_broker() -> Broker {
-    let broker = Broker::start_with(HttpOptions {
+    let broker = Broker::start_with(HttpConfig {
         body_bytes_max: 256 * 1024,
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     })
     .await;
     broker.push_numbers("q", "p", 0..4).await;
@@ -400,9 +400,9 @@ async fn refusal_of_a_request_whose_body_nobody_wants_is_answered_all_the_same()
 
 #[tokio::test(start_paused = true)]
 async fn stalled_or_broken_bodies_are_given_up() {
-    let options = HttpOptions {
+    let options = HttpConfig {
         body_read_timeout: Duration::from_millis(200),
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     };
     let broker = Broker::start_with(options).await;
     let mut client = broker.client().await;

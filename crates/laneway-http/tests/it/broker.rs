@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use laneway_http::{HttpOptions, HttpSettings, Listener, serve_gateway, serve_with};
+use laneway_http::{HttpConfig, Listener, serve_gateway};
 use laneway_node::access::MasterKey;
 use laneway_node::internal::test_util::{self, TestCluster, advance, eventually};
 use laneway_node::{ClusterChange, EncryptionKey, FeatureLevel, Node, NodeLimits, NodeOptions, NodeSettings};
@@ -20,16 +20,16 @@ use tokio::time::Instant;
 
 use crate::client::{Answer, Client};
 
-fn start_topics(node: &Node, settings: &mut HttpSettings, address: SocketAddr) -> topics::Dispatcher {
-    let webhooks = laneway_webhook::internal::Options::new(settings.webhook_addresses.clone());
+fn start_topics(node: &Node, config: &mut HttpConfig, address: SocketAddr) -> topics::Dispatcher {
+    let webhooks = laneway_webhook::internal::Options::new(config.webhook_addresses.clone());
     let options = topics::Options {
-        region: settings.sqs.region.clone(),
-        account_id: settings.sqs.account_id.clone(),
+        region: config.sqs.region.clone(),
+        account_id: config.sqs.account_id.clone(),
         origin: format!("http://{address}"),
         outbound: laneway_webhook::internal::Outbound::new(&webhooks),
         budget: webhooks.budget,
     };
-    let topics = settings.topics.insert(topics::Topics::new(node.clone(), options));
+    let topics = config.topics.insert(topics::Topics::new(node.clone(), options));
     topics::Dispatcher::start(topics.clone())
 }
 
@@ -50,8 +50,7 @@ async fn new_cluster(nodes: usize, tune: fn(&mut NodeOptions)) -> TestCluster {
 pub(crate) struct Setup {
     pub(crate) node: NodeOptions,
     pub(crate) settings: NodeSettings,
-    pub(crate) options: HttpOptions,
-    pub(crate) http: HttpSettings,
+    pub(crate) http: HttpConfig,
 }
 
 /// A running broker.
@@ -76,8 +75,8 @@ impl Broker {
         Box::pin(Self::start_in(Arc::new(new_cluster(1, |_| ()).await), set)).await
     }
 
-    pub(crate) async fn start_with(options: HttpOptions) -> Self {
-        Self::custom(|it| it.options = options).await
+    pub(crate) async fn start_with(config: HttpConfig) -> Self {
+        Self::custom(|it| it.http = config).await
     }
 
     /// One partition with other limits.
@@ -135,8 +134,7 @@ impl Broker {
         let mut it = Setup {
             node: test_util::options(cluster.dir(0)),
             settings: NodeSettings::default(),
-            options: HttpOptions::default(),
-            http: HttpSettings::default(),
+            http: HttpConfig::default(),
         };
         it.node.partitions = 3;
         if !is_simulated() {
@@ -145,35 +143,27 @@ impl Broker {
         }
         set(&mut it);
         let node = cluster.try_start_with(0, it.node, it.settings).await.unwrap();
-        let mut broker = Self::serve_with(node, it.options, it.http).await;
+        let mut broker = Self::serve_with(node, it.http).await;
         broker.cluster = Some(cluster);
         broker
     }
 
     pub(crate) async fn serve(node: &Node) -> Self {
-        Self::serve_with(node.clone(), HttpOptions::default(), HttpSettings::default()).await
+        Self::serve_with(node.clone(), HttpConfig::default()).await
     }
 
-    async fn serve_with(node: Node, options: HttpOptions, mut settings: HttpSettings) -> Self {
+    async fn serve_with(node: Node, mut config: HttpConfig) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let dispatcher = start_topics(&node, &mut settings, address);
+        let dispatcher = start_topics(&node, &mut config, address);
         let (stop, stopped) = oneshot::channel();
         let (streams, mut accepted) = mpsc::unbounded_channel();
-        let serving = if is_simulated() {
-            let accepted = stream::poll_fn(move |context| accepted.poll_recv(context)).boxed();
-            let config = (options, settings).into();
-            serve_gateway(
-                Listener::Streams(accepted),
-                node.clone(),
-                config,
-                stopped.map(drop),
-            )
-            .boxed()
+        let listener = if is_simulated() {
+            Listener::Streams(stream::poll_fn(move |context| accepted.poll_recv(context)).boxed())
         } else {
-            let serving = serve_with(listener, node.clone(), options, settings, stopped.map(drop));
-            serving.map(Result::unwrap).boxed()
+            Listener::Tcp(listener)
         };
+        let serving = serve_gateway(listener, node.clone(), config, stopped.map(drop)).boxed();
         let served = tokio::spawn(async {
             serving.await;
             dispatcher.shutdown(Duration::from_secs(10)).await;

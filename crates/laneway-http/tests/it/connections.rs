@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use laneway_http::HttpOptions;
+use laneway_http::HttpConfig;
 use laneway_node::internal::test_util::until;
 use serde_json::json;
 use tokio::time::Instant;
@@ -55,9 +55,9 @@ async fn content_type_is_not_required_and_empty_bodies_are_objects() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_without_a_request_head_is_closed() {
-    let options = HttpOptions {
+    let options = HttpConfig {
         head_read_timeout: Duration::from_millis(200),
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     };
     let broker = Broker::start_with(options).await;
     let mut slow = broker.client().await;
@@ -69,9 +69,9 @@ async fn connection_without_a_request_head_is_closed() {
 
 #[tokio::test(start_paused = true)]
 async fn connections_over_the_limit_get_probes_or_a_rejection() {
-    let broker = Broker::start_with(HttpOptions {
+    let broker = Broker::start_with(HttpConfig {
         connections_max: 1,
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     })
     .await;
     let mut first = broker.client().await;
@@ -101,9 +101,9 @@ async fn connections_over_the_limit_get_probes_or_a_rejection() {
 
 #[tokio::test(start_paused = true)]
 async fn request_over_the_limit_waits_for_a_free_connection() {
-    let broker = Broker::start_with(HttpOptions {
+    let broker = Broker::start_with(HttpConfig {
         connections_max: 1,
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     })
     .await;
     let mut first = broker.client().await;

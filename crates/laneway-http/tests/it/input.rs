@@ -3,16 +3,16 @@
 use std::io::Write;
 
 use flate2::{Compression, write::GzEncoder};
-use laneway_http::HttpOptions;
+use laneway_http::HttpConfig;
 use serde_json::json;
 
 use crate::broker::{Broker, ack_item, payloads};
 use crate::client::Answer;
 
 async fn broker_with_small_bodies() -> Broker {
-    Broker::start_with(HttpOptions {
+    Broker::start_with(HttpConfig {
         body_bytes_max: 256 * 1024,
-        ..HttpOptions::default()
+        ..HttpConfig::default()
     })
     .await
 }

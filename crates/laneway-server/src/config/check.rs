@@ -102,8 +102,9 @@ pub(super) fn node(raw: &RawNodeFile, checker: &Checker<'_>) -> Result<(), Confi
         return Err(checker.refusal("log_level", quoted(&raw.log_level), wanted));
     }
     let level = FeatureLevel(raw.feature_level_max);
-    if level > FeatureLevel::LATEST {
-        let wanted = format!("at most {}", FeatureLevel::LATEST);
+    let (floor, latest) = (FeatureLevel::FLOOR, FeatureLevel::LATEST);
+    if level.0 != 0 && !(floor..=latest).contains(&level) {
+        let wanted = format!("from {floor} to {latest}, or 0 for the newest: a node offers no earlier level");
         return Err(checker.refusal("feature_level_max", level, wanted));
     }
     if raw.memory_bytes_max > 0 {

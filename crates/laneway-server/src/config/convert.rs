@@ -118,7 +118,6 @@ pub(super) fn http(file: &RawNodeFile, checker: &Checker<'_>) -> Result<HttpConf
         },
         responses_bytes_max: raw.responses_bytes_max,
         api_keys: raw.api_keys,
-        omit_burst_for_old_clients: raw.omit_burst_for_old_clients,
         allowed_origins: origins(&raw.allowed_origins, checker)?,
         webhook_addresses: webhook_addresses(&file.webhooks, checker)?,
         sqs: sqs::settings(&file.sqs, checker)?,

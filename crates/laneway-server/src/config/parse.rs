@@ -165,6 +165,7 @@ fn parse_error(
     if let Some(key) = unknown.and_then(|rest| rest.split('`').next()) {
         message = match locate(key) {
             Some(place) => format!("{key} belongs {place}"),
+            None if key == "omit_burst_for_old_clients" => format!("{key} no longer exists: remove it"),
             None => format!("unknown field `{key}`"),
         };
     }

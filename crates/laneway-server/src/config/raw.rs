@@ -3,18 +3,13 @@
 //!
 //! docs/configuration.md is made from these comments (`cargo xtask config-reference`); a test compares the
 //! defaults they name with the real ones.
-//!
-//! A public struct cannot gain a field. To add a key to one, move it to `released` and give it a successor.
 
 mod cluster;
 mod http;
 mod node;
 mod services;
 
-pub(crate) use cluster::RawClusterFile;
-pub use cluster::{RawClusterLimits, RawClusterNode, RawRaft};
-pub use http::RawGroupStart;
-pub(crate) use http::RawHttpSettings;
-pub use node::RawStorage;
-pub(crate) use node::{RawLimitSettings, RawNodeFile};
+pub(crate) use cluster::{RawClusterFile, RawClusterLimits, RawRaft};
+pub(crate) use http::{RawGroupStart, RawHttpSettings};
+pub(crate) use node::{RawLimitSettings, RawNodeFile, RawStorage};
 pub(super) use services::{RawArchive, RawSqs, RawTls, RawTracing, RawTyo, RawWebhooks};

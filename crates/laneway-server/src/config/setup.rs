@@ -43,7 +43,7 @@ pub(crate) struct Setup {
 
 impl Setup {
     /// A node and its gateway, with every optional service off.
-    pub(crate) fn new(listen: SocketAddr, node: NodeConfig, mut http: HttpConfig) -> Self {
+    fn new(listen: SocketAddr, node: NodeConfig, mut http: HttpConfig) -> Self {
         http.dropped_log_lines = logging::output::dropped_log_lines;
         Self {
             listen,
@@ -84,7 +84,7 @@ impl Setup {
     }
 
     /// Validates what [`Sources::merge`] returned, and reads every file that it names.
-    pub(crate) fn from_merged(sources: &Sources, merged: &Merged) -> Result<Self, ConfigError> {
+    fn from_merged(sources: &Sources, merged: &Merged) -> Result<Self, ConfigError> {
         let (raw, node_file) = (&merged.node, sources.node_file());
         let checker = Checker { path: node_file };
         let mut setup = Self::check(&merged.cluster, &merged.cluster_file, raw, node_file)?;

@@ -1,6 +1,8 @@
 use std::fs;
 use std::path::Path;
 
+use laneway_node::FeatureLevel;
+
 use super::*;
 
 #[track_caller]
@@ -292,10 +294,10 @@ fn peers_are_those_of_the_list() {
     let path = Path::new("x.toml");
     let of = |cluster: &str, node: &str| {
         let (cluster, node) = (
-            parse_cluster(path, cluster).unwrap(),
-            parse_node(path, node).unwrap(),
+            parse::cluster_file(path, cluster).unwrap(),
+            parse::node_file(path, node).unwrap(),
         );
-        Config::check(&cluster, path, &node, path).unwrap().node.peers
+        Setup::check(&cluster, path, &node, path).unwrap().node.peers
     };
     assert!(of("", "").is_none());
     let list = nodes(&[(2, "b:2"), (1, "a:1")]);
@@ -323,13 +325,13 @@ fn paths_are_relative_to_the_node_file() {
     let dir = tempfile::tempdir().unwrap();
     let node_file = dir.path().join("node-1.toml");
     fs::write(&node_file, "cluster_file = \"c.toml\"\ndata_dir = \"data/1\"\n").unwrap();
-    let missing = Config::load(&node_file).unwrap_err().to_string();
+    let missing = Setup::load(&node_file).unwrap_err().to_string();
     assert!(
         missing.contains("c.toml") && missing.contains("cluster_file"),
         "{missing}"
     );
     fs::write(dir.path().join("c.toml"), "name = \"here\"\npartitions = 2\n").unwrap();
-    let config = Config::load(&node_file).unwrap();
+    let config = Setup::load(&node_file).unwrap();
     assert_eq!(config.node.data_dir, dir.path().join("data/1"));
     assert_eq!(
         (config.node.cluster.as_str(), config.node.partitions),
@@ -449,7 +451,7 @@ fn shipped_files_are_valid() {
     for (name, nodes) in [("one", 1), ("three", 3), ("five", 5)] {
         let mut addresses = std::collections::BTreeSet::new();
         for node in 1..=nodes {
-            let config = Config::load(&folder.join(name).join(format!("node-{node}.toml"))).unwrap();
+            let config = Setup::load(&folder.join(name).join(format!("node-{node}.toml"))).unwrap();
             assert_eq!((config.node.node, config.node.cluster.as_str()), (node, name));
             assert!(addresses.insert(config.listen.to_string()));
             // That is the folder of `laneway dev`, which is removed when one has done with it.
@@ -593,10 +595,10 @@ fn attribute_prefix_is_compared_between_nodes_unless_it_is_the_default() {
             )
         })
     };
-    let without = Config::check(
-        &parse_cluster(&file, &list).unwrap(),
+    let without = Setup::check(
+        &parse::cluster_file(&file, &list).unwrap(),
         &file,
-        &RawNode::default(),
+        &raw::RawNodeFile::default(),
         &file,
     );
     let without = without.unwrap().node.peers.unwrap().fingerprint;
@@ -610,29 +612,22 @@ fn attribute_prefix_is_compared_between_nodes_unless_it_is_the_default() {
 }
 
 #[test]
-fn released_forms_keep_their_keys_and_never_drop_authentication() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("node.toml");
-    fs::write(dir.path().join("cluster.toml"), "").unwrap();
-    fs::write(dir.path().join("key"), "07".repeat(32)).unwrap();
-    let text = "master_key_file = 'key'\nlimits.commands_max = 7\n\
-        [http]\nconnections_max = 9\njwt_audience = 'a'\njwt_keys_url = 'http://127.0.0.1:1/keys'\n";
-    fs::write(&file, text).unwrap();
-    let node = parse_node(&file, text).unwrap();
-    let checked = Config::check(&RawCluster::default(), &file, &node, &file);
-    for (config, has_auth) in [(checked, false), (Config::load(&file), true)] {
-        let setup = Setup::from(config.unwrap());
-        assert_eq!(
-            (setup.node.limits.commands_max, setup.http.connections_max),
-            (7, 9)
-        );
-        assert!(setup.jwks.is_some());
-        assert_eq!(setup.http.auth.is_some(), has_auth);
+fn a_removed_setting_says_to_remove_it() {
+    let wanted = Err("x.toml:2: omit_burst_for_old_clients no longer exists: remove it");
+    check("", "[http]\nomit_burst_for_old_clients = true", wanted);
+}
+
+#[test]
+fn a_node_offers_only_its_own_level_or_the_previous_one() {
+    let (floor, latest) = (FeatureLevel::FLOOR.0, FeatureLevel::LATEST.0);
+    let range = format!("it must be from {floor} to {latest}");
+    for (level, wanted) in [
+        (0, Ok(())),
+        (floor - 1, Err(range.as_str())),
+        (floor, Ok(())),
+        (latest, Ok(())),
+        (latest + 1, Err(range.as_str())),
+    ] {
+        check("", &format!("feature_level_max = {level}"), wanted);
     }
-    fs::write(&file, format!("{text}api_keys = true")).unwrap();
-    let error = Config::load(&file).unwrap_err().to_string();
-    assert!(
-        error.contains("http.api_keys = true: it must be false"),
-        "{error}"
-    );
 }

@@ -176,15 +176,16 @@ async fn any_node_serves_until_the_quorum_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeated_limits_take_the_last_value_as_in_release_0_3() {
+async fn a_repeated_field_is_refused() {
     let broker = Broker::start().await;
     let body = r#"{"name":"q","limits":{"maxInFlight":1},"limits":{"maxInFlight":2}}"#;
-    let queue = broker
+    let refusal = broker
         .request("POST", "/v1/queues", body)
         .await
-        .expect(201)
+        .expect(400)
         .json();
-    assert_eq!(queue["limits"]["maxInFlight"], 2);
-    let body = r#"{"name":"q","name":"r"}"#;
-    broker.request("POST", "/v1/queues", body).await.expect(400);
+    assert!(
+        refusal.to_string().contains("duplicate field `limits`"),
+        "{refusal}"
+    );
 }

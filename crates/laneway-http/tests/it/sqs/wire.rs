@@ -149,7 +149,7 @@ async fn settings_limits_and_a_stopped_node() {
         it.http.sqs.region = "eu-1".into();
         it.http.sqs.account_id = "42".into();
         it.http.sqs.public_url = Some("https://queues.example/".into());
-        it.options.bodies_bytes_max = 8192;
+        it.http.bodies_bytes_max = 8192;
     };
     let (broker, node) = Broker::custom(set).await.with_node();
     for sqs in Sqs::both(&broker) {

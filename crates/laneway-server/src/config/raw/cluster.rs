@@ -55,7 +55,7 @@ impl Default for RawClusterFile {
 /// One table per node, at most 1024. With none, the node runs alone. With one, other nodes can join later.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct RawClusterNode {
+pub(crate) struct RawClusterNode {
     /// The number in the node's own file. Do not reuse it while the node is a member.
     ///
     /// Unit: number, from 1 to 65535. Required.
@@ -69,7 +69,7 @@ pub struct RawClusterNode {
 /// Limits that must be equal on every node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct RawClusterLimits {
+pub(crate) struct RawClusterLimits {
     /// Lane limit. A push that would exceed it gets 429.
     ///
     /// Unit: lanes per partition, from 1 to 4294967295. Default: `4000000`.
@@ -119,7 +119,7 @@ impl Default for RawClusterLimits {
 /// Raft timing.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct RawRaft {
+pub(crate) struct RawRaft {
     /// Interval between a leader's heartbeats.
     ///
     /// Unit: ms, from 1 to 150000. Default: `100`.

@@ -93,12 +93,6 @@ pub(crate) struct RawHttpSettings {
     /// Unit: an origin or a list of origins. Default: `[]`.
     #[serde(deserialize_with = "one_or_many")]
     pub allowed_origins: Vec<String>,
-    /// Turn it on while `laneway ctl` or a Rust client of release 0.3 is in use, which cannot read a rate
-    /// that has a `burst`. Responses then leave that out if the request has no `User-Agent`. Those of release
-    /// 0.4 lose it too, also in `export`. It also lets `ctl schedules` of both releases show a scheduled job.
-    ///
-    /// Unit: boolean. Default: `false`.
-    pub omit_burst_for_old_clients: bool,
 }
 
 impl Default for RawHttpSettings {
@@ -126,7 +120,6 @@ impl Default for RawHttpSettings {
             jwt_role_claims: laneway_http::ROLE_CLAIMS_DEFAULT.map(str::to_owned).into(),
             api_keys: false,
             allowed_origins: Vec::new(),
-            omit_burst_for_old_clients: false,
         }
     }
 }
@@ -134,7 +127,7 @@ impl Default for RawHttpSettings {
 /// Where a consumer group starts.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum RawGroupStart {
+pub(crate) enum RawGroupStart {
     /// With what is pushed from then on.
     #[serde(alias = "NEW", alias = "New")]
     New,

@@ -64,7 +64,7 @@ pub(crate) struct RawNodeFile {
     /// Unit: ms, from 0. Default: `259200000`.
     pub clock_jump_ms_max: u64,
     /// The highest feature level that this node offers, to hold a cluster back from new features. 0 offers
-    /// the newest.
+    /// the newest. A level below that of the previous release is refused.
     ///
     /// Unit: level, from 0. Default: `0`.
     pub feature_level_max: u16,
@@ -216,7 +216,7 @@ impl Default for RawLimitSettings {
 /// Durable storage.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct RawStorage {
+pub(crate) struct RawStorage {
     /// Size of a write-ahead log segment.
     ///
     /// Unit: bytes, from 1048576 to 1073741824. Default: `67108864`.

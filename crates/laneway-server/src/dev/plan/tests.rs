@@ -1,5 +1,5 @@
 use super::*;
-use crate::config::{Config, parse_cluster};
+use crate::config::{Setup, parse};
 use crate::logging::LogFormat;
 
 fn options(data: &Path, nodes: u16) -> DevNodes {
@@ -97,7 +97,7 @@ fn files_made_are_a_cluster_of_all_nodes() {
     assert_eq!(notes, Vec::<String>::new());
     let mut fingerprints = Vec::new();
     for node in &plan.nodes {
-        let config = Config::load(&node.file).unwrap();
+        let config = Setup::load(&node.file).unwrap();
         assert_eq!((config.node.node, config.listen), (node.number, node.http));
         assert_eq!(
             (config.node.cluster.as_str(), config.node.partitions),
@@ -121,7 +121,7 @@ fn number_of_partitions_stays_that_of_the_data() {
     };
     let made = || {
         let text = fs::read_to_string(cluster_file(dir.path())).unwrap();
-        parse_cluster(Path::new("c"), &text).unwrap().partitions
+        parse::cluster_file(Path::new("c"), &text).unwrap().partitions
     };
     prepared(&of(Some(8))).unwrap();
     assert_eq!(made(), 8);

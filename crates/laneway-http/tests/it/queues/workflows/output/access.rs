@@ -17,7 +17,7 @@ async fn start() -> (Broker, String) {
             clock_skew: Duration::from_secs(30),
             ..TokenRules::default()
         };
-        it.options.auth = Auth::new(SECRET, &rules);
+        it.http.auth = Auth::new(SECRET, &rules);
     })
     .await;
     let operator = key(&broker.node, "default", "operator", None).await;
@@ -203,7 +203,7 @@ async fn idempotency_key_of_a_job_or_workflow_belongs_to_its_sender() {
 
 #[tokio::test(start_paused = true)]
 async fn retry_with_an_idempotency_key_spans_the_end_of_an_upgrade() {
-    let set = |it: &mut crate::broker::Setup| it.options.auth = Auth::new(SECRET, &TokenRules::default());
+    let set = |it: &mut crate::broker::Setup| it.http.auth = Auth::new(SECRET, &TokenRules::default());
     let old = Broker::custom(|it| {
         set(it);
         it.settings.feature_level_max = FeatureLevel::RELEASE_0_9;
