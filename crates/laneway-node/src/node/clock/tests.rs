@@ -15,7 +15,7 @@ use crate::cluster::clock_guard::{CLOCK_FILE, ClockGuard};
 use crate::internal::test_util::{TestCluster, eventually, one_partition};
 use crate::messages::outgoing::Outgoing;
 use crate::messages::{MessageId, NewQueue, QueueRef, ReceiveRequest, WallTime};
-use crate::{ConfigureRequest, Node, NodeOptions, NodeSettings, PushItem, PushRequest};
+use crate::{ConfigureRequest, Node, NodeConfig, NodeSettings, PushItem, PushRequest};
 
 const DAY_US: u64 = 86_400_000_000;
 const TODAY: u64 = 20_000;
@@ -49,12 +49,15 @@ async fn start(dir: &Path, clock: Arc<Calendar>) -> Node {
     start_with(one_partition(dir), NodeSettings::default(), clock).await
 }
 
-async fn start_with(options: NodeOptions, settings: NodeSettings, clock: Arc<Calendar>) -> Node {
+async fn start_with(options: NodeConfig, settings: NodeSettings, clock: Arc<Calendar>) -> Node {
     let seams = Seams {
         clock,
         ..Seams::machine()
     };
-    Node::start_on_with(options, settings, seams).await.unwrap().0
+    Node::open(NodeConfig { settings, ..options }, seams)
+        .await
+        .unwrap()
+        .0
 }
 
 fn partition(node: &Node) -> &PartitionHandle {
