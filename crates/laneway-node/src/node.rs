@@ -95,6 +95,11 @@ pub(crate) struct Inner {
 }
 
 impl Node {
+    /// Like [`Node::open`], on the disk, clock and network of this machine.
+    pub async fn start(config: NodeConfig) -> Result<(Self, Recovered), StartError> {
+        Self::open(config, Seams::machine()).await
+    }
+
     /// Starts a node on its data directory, which is made when missing, and replays what the last process
     /// left.
     ///

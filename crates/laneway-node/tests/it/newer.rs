@@ -7,11 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::time::WallTime;
-use laneway_node::backup::{BackupHeader, FEATURE_LEVEL, restore};
+use laneway_node::backup::{BackupHeader, FEATURE_LEVEL};
+use laneway_node::internal::restore_on;
 use laneway_node::{FeatureLevel, Node, PeerNetOptions};
 use laneway_raft::{
     GENERATION_TAKEOVER, NodeIntroduction, PeerOptions, PeerService, Peers, TcpTransport, node_id,
 };
+use laneway_replica::seams::Seams;
 use laneway_storage::backup::{BackupEncoder, Record};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,7 +44,13 @@ fn newer_backup_is_rejected_as_too_new_whatever_else_it_holds() {
         partitions: 1,
         settings: vec![("unknown".to_owned(), 1), (FEATURE_LEVEL.to_owned(), level)],
     }));
-    let error = restore(&backup[..], &crate::test_util::options(dir.path())).unwrap_err();
+    let error = restore_on(
+        Seams::machine().vfs,
+        &backup[..],
+        &crate::test_util::options(dir.path()),
+        || Ok(()),
+    )
+    .unwrap_err();
     let expected = format!("the backup is too new: it has feature level {level}");
     assert!(error.to_string().starts_with(&expected), "{error}");
     assert!(contents(dir.path()).is_empty());
