@@ -162,16 +162,8 @@ const ITEM_STATUS = new Map([
 /** With these codes the broker says that it did nothing, whatever the status. */
 const REFUSED = new Set(['no_leader', 'retry', 'overloaded', 'rate_limited', 'standby', 'superseded']);
 
-/** How an older broker rejects an option of a job. */
-const UNKNOWN_JOB_FIELD = /\b(?:message|(?:messages|jobs)\[\d+\])\.(jobId|maxAttempts|backoff|keep): unknown field/;
-
-/** @internal */
-export const NEEDS_UPGRADE = 'needs release 0.5 of the broker: upgrade the cluster, and finalize the upgrade';
-
 /** The error for a response of the broker. */
-export function errorOf(code: string, text: string, status?: number): LanewayError {
-  const field = status === 400 ? UNKNOWN_JOB_FIELD.exec(text)?.[1] : undefined;
-  const message = field ? `a job's ${field} ${NEEDS_UPGRADE}` : text;
+export function errorOf(code: string, message: string, status?: number): LanewayError {
   const details = { code, status };
   const kind = status ?? ITEM_STATUS.get(code) ?? 0;
   // These last until someone frees space or raises a quota, so a send does not wait for them.
@@ -182,12 +174,6 @@ export function errorOf(code: string, text: string, status?: number): LanewayErr
   if (kind === 400 || kind === 413) return new InvalidRequestError(message, details);
   if (kind === 401 || kind === 403) return new AuthError(message, details);
   return kind === 404 ? new NotFoundError(message, details) : new LanewayError(message, details);
-}
-
-/** @internal */
-export function needsLevel9(what: string): LanewayError {
-  const text = `${what} needs release 0.9 of the broker: upgrade the cluster, and finalize the upgrade`;
-  return new LanewayError(text, { code: 'unsupported' });
 }
 
 export function invalid(message: string): InvalidRequestError {

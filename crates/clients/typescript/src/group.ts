@@ -3,7 +3,7 @@
 import { randomUUID } from 'node:crypto';
 
 import { checkOptions } from './errors.js';
-import { type KeyLimits, encodeLimit, setLimits } from './jobs.js';
+import { type KeyLimits, encodeLimit, warnOfPacing } from './jobs.js';
 import { toSeconds } from './queue.js';
 import type { Transport } from './transport.js';
 
@@ -42,9 +42,8 @@ export class Group {
   /** Gives this group a limit in place of the queue's `perKey`. With neither part, that applies again. */
   async limit(limits: KeyLimits = {}): Promise<void> {
     checkOptions('limit', limits, ['rate', 'maxInFlight']);
-    await setLimits(this.#transport, limits, this.#warnOnce, (withBurst) =>
-      this.#transport.call('POST /v1/queues/{id}/groups/limit', this.#request(encodeLimit(limits, withBurst))),
-    );
+    await this.#transport.call('POST /v1/queues/{id}/groups/limit', this.#request(encodeLimit(limits)));
+    warnOfPacing(limits, this.#warnOnce);
   }
 
   /**

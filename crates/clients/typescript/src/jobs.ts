@@ -3,12 +3,8 @@
 import { types } from 'node:util';
 
 import { checkInteger, checkOptions, invalid } from './errors.js';
-import { needsOlderForm } from './features.js';
 import { toSeconds } from './queue.js';
-import type { Transport } from './transport.js';
 import type * as wire from './wire.js';
-
-const BURST_LEVEL = 4;
 
 /** For a period this long, a rate is often meant as a quota, which even pacing is not. */
 const LONG_PERIOD_SECONDS = 3_600;
@@ -48,42 +44,27 @@ export function encodeDue({ delayMs, deliverAt }: Due): wire.RescheduleRequest {
 }
 
 /** @internal */
-export function encodeRate(rate: Rate, withBurst: boolean): wire.Rate {
+export function encodeRate(rate: Rate): wire.Rate {
   checkOptions('a rate', rate, ['count', 'perSeconds', 'burst']);
   // JSON would turn NaN into null, which is the largest burst.
   const burst = checkInteger('burst', rate.burst ?? 0, 0, 1_000_000);
-  return { count: rate.count, per: rate.perSeconds, ...(withBurst && { burst }) };
+  return { count: rate.count, per: rate.perSeconds, burst };
 }
 
 /** @internal */
-export function encodeLimits(limits: Limits, withBurst: boolean): wire.QueueLimits {
+export function encodeLimits(limits: Limits): wire.QueueLimits {
   checkOptions('limits', limits, ['rate', 'maxInFlight', 'perKey']);
   const { perKey, ...whole } = limits;
   if (perKey) checkOptions('perKey', perKey, ['rate', 'maxInFlight']);
-  return { ...encodeLimit(whole, withBurst), perKey: perKey && encodeLimit(perKey, withBurst) };
+  return { ...encodeLimit(whole), perKey: perKey && encodeLimit(perKey) };
 }
 
 /**
- * Calls `write` with bursts, and again without them if the cluster has none and no rate needs one.
+ * Warns of a rate that was set for a long period without a burst.
  * @internal
  */
-export async function setLimits(
-  transport: Transport,
-  limits: Limits | null | undefined,
-  warnOnce: (kind: string, text: string) => void,
-  write: (withBurst: boolean) => Promise<unknown>,
-): Promise<void> {
+export function warnOfPacing(limits: Limits | null | undefined, warnOnce: (kind: string, text: string) => void): void {
   const rates = [limits?.rate ?? [], limits?.perKey?.rate ?? []].flat();
-  try {
-    await write(true);
-  } catch (error) {
-    const hasOlderForm = rates.length > 0 && rates.every(({ count, burst }) => (burst ?? count) === count);
-    if (!hasOlderForm || !(await needsOlderForm(transport, error, BURST_LEVEL))) throw error;
-    await write(false);
-    if (rates.some(({ count, burst }) => burst !== count))
-      warnOnce('no bursts', 'the rate allows a burst of its count until it is set again at feature level 4');
-    return;
-  }
   const paced = rates.find(({ perSeconds, burst }) => perSeconds >= LONG_PERIOD_SECONDS && burst === undefined);
   if (!paced) return;
   const seconds = Number((paced.perSeconds / paced.count).toPrecision(3));
@@ -94,8 +75,8 @@ export async function setLimits(
 }
 
 /** @internal */
-export function encodeLimit({ rate, maxInFlight }: KeyLimits, withBurst: boolean): wire.KeyLimits {
+export function encodeLimit({ rate, maxInFlight }: KeyLimits): wire.KeyLimits {
   // JSON would turn NaN into null, which is no limit.
   if (maxInFlight !== undefined) checkInteger('maxInFlight', maxInFlight, 1, 1_000_000);
-  return { rate: rate && encodeRate(rate, withBurst), maxInFlight };
+  return { rate: rate && encodeRate(rate), maxInFlight };
 }

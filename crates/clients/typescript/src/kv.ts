@@ -88,7 +88,7 @@ export class Kv<T = unknown> {
   /**
    * Waits until one of up to 1,024 keys has another version than the given one, which is 0 for a missing key.
    * Returns keys that have changed, with `undefined` for those that are gone, or nothing after the timeout.
-   * Each call holds a connection. Needs feature level 6.
+   * Each call holds a connection.
    */
   async wait(
     versions: Readonly<Record<string, number>>,

@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 
 import { checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { LaneQueueInfo } from './info.js';
-import { type Rate, encodeRate, setLimits } from './jobs.js';
+import { type Rate, encodeRate, warnOfPacing } from './jobs.js';
 import type { RawJson } from './json.js';
 import { aroundSend } from './middleware.js';
 import { Producer, type Sent, type Sink } from './producer.js';
@@ -196,10 +196,10 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   async setRate(group: string, rate: Rate | null): Promise<void> {
     const parameter = [checkName('a group', group), this.name];
     if (rate === null) await this.transport.call(`DELETE ${RATE}`, { parameter });
-    else
-      await setLimits(this.transport, { rate }, this.warnOnce, (withBurst) =>
-        this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate, withBurst) }),
-      );
+    else {
+      await this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate) });
+      warnOfPacing({ rate }, this.warnOnce);
+    }
   }
 
   /** @internal */

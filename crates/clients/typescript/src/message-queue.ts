@@ -15,10 +15,10 @@ import { JobHandle } from './job/handles.js';
 import { JobQueue, isForbidden } from './job/queue.js';
 import { DECLARE_OPTIONS, type DeclareOptions, JobSender, type Send, type StandardSchema } from './job/sender.js';
 import { createJobWorker } from './job/worker.js';
-import { type Due, type Limits, encodeDue, encodeLimits, setLimits } from './jobs.js';
+import { type Due, type Limits, encodeDue, encodeLimits, warnOfPacing } from './jobs.js';
 import { RawJson, toJson } from './json.js';
 import { aroundSend } from './middleware.js';
-import { type Outgoing, Producer, type Sent, type Sink } from './producer.js';
+import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, runUntilSignal, toSeconds } from './queue.js';
 import { type Retries, encodeRetries } from './retries.js';
 import { Router } from './routing.js';
@@ -92,7 +92,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   constructor(context: Context, name: string) {
     super(context, 'message', name);
     const { transport, buffer } = context;
-    const sink = sendSink(transport, 'POST /v1/queues/{id}/messages', name, () => this.#jobs.takesRetries());
+    const sink = sendSink(transport, 'POST /v1/queues/{id}/messages', name);
     sink.createIfMissing = (error) => this.#jobs.createAfter(error);
     this.#producer = new Producer(transport, buffer, new Router(transport, 'message', name), sink);
     this.#jobs = new JobQueue(context, name);
@@ -112,14 +112,17 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
     const message = sendMessage(this.transport.codec, data, options);
     const declared = data instanceof RawJson ? declaredRetries.get(data) : undefined;
-    const retries = declared && defaultRetries(message, declared);
+    if (declared) {
+      message.maxAttempts ??= declared.maxAttempts;
+      message.backoff ??= declared.backoff;
+    }
     // Sends with one unique key stay in order, so that the last one replaces the others.
     const lane = message.uniqueKey ?? message.groupId ?? undefined;
     const repeatable = (options.dedupId ?? options.jobId) !== undefined;
     const outbound = { queue: this.name, body: message.body, attributes: options.attributes };
     const sent = await aroundSend(this.context, outbound, (attributes) => {
       if (this.context.middleware.length > 0) message.attributes = withTraceparent(attributes);
-      return this.#producer.send({ json: toJson(message), retries, lane, repeatable });
+      return this.#producer.send({ json: toJson(message), lane, repeatable });
     });
     if (testMode.standIn) await testMode.standIn.runBatchHandlers(sent.id);
     return sent;
@@ -299,7 +302,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
           }
         : undefined,
       retry: delay === undefined ? undefined : { delay, backoff: 'exponential', maxDelay },
-      limits: limits && encodeLimits(limits, true),
+      limits: limits && encodeLimits(limits),
       onExhausted,
       deadLetterOnExpiry,
       deadLetterOnRetention: settings.deadLetterOnRetention,
@@ -319,10 +322,8 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     const needsDefaults = (settings.jobDefaults ?? hasJobs) && !existing;
     // A dead letter keeps its age, so its queue gets the longest retention.
     if (deadLetterQueue) await create(deadLetterQueue, { retention: RETENTION_SECONDS_MAX });
-    await setLimits(this.transport, limits, this.warnOnce, async (withBurst) => {
-      if (limits && !withBurst) body.limits = encodeLimits(limits, withBurst);
-      if (await (needsDefaults ? createWithDefaults(create, this.name, body) : create(this.name, body))) return;
-      if (Object.values(body).every((value) => value === undefined)) return;
+    const isSet = await (needsDefaults ? createWithDefaults(create, this.name, body) : create(this.name, body));
+    if (!isSet && Object.values(body).some((value) => value !== undefined)) {
       try {
         await this.transport.call('PATCH /v1/queues/{id}', { parameter: this.name, body });
       } catch (error) {
@@ -335,7 +336,8 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
         body.deadLetterOnRetention ??= info.deadLetterOnRetention || undefined;
         if (!(await create(this.name, body))) throw error;
       }
-    });
+    }
+    warnOfPacing(limits, this.warnOnce);
   }
 
   info(): Promise<MessageQueueInfo> {
@@ -420,15 +422,6 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
   };
 }
 
-/** The declared fields that the message does not override, as JSON text without braces. */
-function defaultRetries({ maxAttempts, backoff }: SendMessage, declared: Retries): string {
-  const fields = {
-    maxAttempts: maxAttempts ? undefined : declared.maxAttempts,
-    backoff: backoff ? undefined : declared.backoff,
-  };
-  return JSON.stringify(fields).slice(1, -1);
-}
-
 function checkType({ name, type }: MessageQueueInfo, wanted: MessageQueueInfo['type']): void {
   if (type === wanted) return;
   const text = `the queue ${JSON.stringify(name)} exists with fifo: ${type === 'fifo'}, which cannot change`;
@@ -444,24 +437,15 @@ export function sendSink(
   transport: Transport,
   route: 'POST /v1/queues/{id}/messages' | 'POST /v1/topics/{topic}/messages',
   name: string,
-  takesRetries?: () => Promise<boolean>,
 ): Sink {
-  /** An attempt repeats the first one exactly, even if the feature level has risen meanwhile. */
-  const decided = new WeakMap<readonly Outgoing[], boolean | undefined>();
   const sticky = new Sticky(transport.nodeCount);
   return {
     messagesMax: 100,
     sticky,
     async store(messages, requestId, node) {
-      if (!decided.has(messages) && messages.some(({ retries }) => retries))
-        decided.set(messages, await takesRetries?.());
-      const withRetries = decided.get(messages);
-      const items = messages.map(({ json, retries }) =>
-        retries && withRetries ? `${json.slice(0, -1)},${retries}}` : json,
-      );
       const response = await transport.attempt(route, {
         parameter: name,
-        body: `{"messages":[${items.join(',')}]}`,
+        body: `{"messages":[${messages.map(({ json }) => json).join(',')}]}`,
         headers: { 'idempotency-key': requestId, ...WANT_HINTS },
         node,
       });

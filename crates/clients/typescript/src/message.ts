@@ -49,7 +49,6 @@ type Fields = Omit<Message, 'body' | 'signal'> & {
   body: string | (() => string);
   job?: ReceivedJob | undefined;
   keepsLog?: boolean;
-  keepsOutput?: boolean;
 };
 
 /** `R` is what the broker needs to settle the delivery. */
@@ -131,11 +130,6 @@ export class Delivery<R> implements Message {
 
   get receipt(): R {
     return this.#receipt;
-  }
-
-  /** Whether the broker takes this job's memos and output. */
-  get keepsOutput(): boolean {
-    return this.#fields.keepsOutput ?? false;
   }
 
   get body(): string {

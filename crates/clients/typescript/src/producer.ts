@@ -32,8 +32,6 @@ export interface Sent {
 export interface Outgoing {
   /** The message's item in the request, as JSON text. */
   readonly json: string;
-  /** Further fields of the item, as JSON text without braces, which are sent only if the queue takes them. */
-  readonly retries?: string | undefined;
   /** The lane, group or unique key whose order it keeps. */
   readonly lane: string | undefined;
   /** Whether the caller chose a deduplication id, and can therefore send the message again. */
@@ -97,7 +95,6 @@ export class Producer {
       // After a spread, V8 would give each message a shape of its own, which makes every access slow.
       const pending: Pending = {
         json: message.json,
-        retries: message.retries,
         lane: message.lane,
         repeatable: message.repeatable,
         traceparent: message.traceparent,

@@ -1,14 +1,14 @@
 const REMEMBER_MS = 30_000;
 
-/** Caches what `ask` returns for 30 s, or for good if it `isFinal`. Concurrent callers share a call, and no error is kept. */
-export function remember<T>(ask: () => Promise<T>, isFinal: (value: T) => boolean = () => false): () => Promise<T> {
+/** Caches what `ask` returns for 30 s. Concurrent callers share a call, and no error is kept. */
+export function remember<T>(ask: () => Promise<T>): () => Promise<T> {
   let cached: Promise<T> | undefined;
   let expiresAt = 0;
   const refresh = async (): Promise<T> => {
     expiresAt = Infinity;
     try {
       const value = await ask();
-      if (!isFinal(value)) expiresAt = performance.now() + REMEMBER_MS;
+      expiresAt = performance.now() + REMEMBER_MS;
       return value;
     } catch (error) {
       expiresAt = 0;

@@ -2,8 +2,7 @@
 
 import { randomUUID } from 'node:crypto';
 
-import { AuthError, NotFoundError, checkName, checkOptions } from './errors.js';
-import { needsOlderForm } from './features.js';
+import { checkName, checkOptions } from './errors.js';
 import type { ScheduleInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import type { Sent } from './producer.js';
@@ -13,8 +12,6 @@ import type { MessageSendOptions } from './send-options.js';
 import type { Transport } from './transport.js';
 import type { ScheduleSpec } from './wire.js';
 
-/** At this level no node is of release 0.3, which lacks the parameter `keepPaused`. */
-const KEEP_PAUSED_LEVEL = 4;
 const MESSAGE_OPTIONS = [
   'attributes',
   'group',
@@ -63,19 +60,12 @@ export class Schedule<T = unknown> {
     const body = this.#transport.codec.encode(data);
     const message = { body, attributes, groupId: group, priority, ttl, uniqueKey, ...job };
     const every = toSeconds('everyMs', everyMs);
-    const put = (paused?: boolean): Promise<ScheduleInfo> =>
-      this.#transport.call('PUT /v1/schedules/{name}', {
-        parameter: this.name,
-        query: paused === undefined ? { keepPaused: true } : {},
-        body: toJson({ ...rest, every, paused, message } satisfies ScheduleSpec),
-      });
-    try {
-      return await put(rest.paused ?? undefined);
-    } catch (error) {
-      if (typeof rest.paused === 'boolean' || !(await needsOlderForm(this.#transport, error, KEEP_PAUSED_LEVEL)))
-        throw error;
-      return put(await this.#isPaused());
-    }
+    const paused = rest.paused ?? undefined;
+    return await this.#transport.call('PUT /v1/schedules/{name}', {
+      parameter: this.name,
+      query: paused === undefined ? { keepPaused: true } : {},
+      body: toJson({ ...rest, every, paused, message } satisfies ScheduleSpec),
+    });
   }
 
   info(): Promise<ScheduleInfo> {
@@ -97,15 +87,5 @@ export class Schedule<T = unknown> {
 
   async delete(): Promise<void> {
     await this.#transport.call('DELETE /v1/schedules/{name}', { parameter: this.name }, false);
-  }
-
-  async #isPaused(): Promise<boolean> {
-    try {
-      return (await this.info()).paused === true;
-    } catch (error) {
-      // A key may have the permission to manage schedules, and not the one to read them.
-      if (error instanceof NotFoundError || (error instanceof AuthError && error.status === 403)) return false;
-      throw error;
-    }
   }
 }

@@ -15,7 +15,7 @@ import type { PublishMessage } from './wire.js';
 type AttributeValue = string | number | bigint;
 
 export interface PublishOptions<Value extends AttributeValue = string> {
-  /** What the subscriptions' filters see. Only a number matches a numeric filter, and it needs a broker of release 0.5. */
+  /** What the subscriptions' filters see. Only a number matches a numeric filter. */
   attributes?: Record<string, Value>;
   /** It appears in the envelope. */
   subject?: string;
@@ -139,7 +139,6 @@ export class Topic<T = unknown> {
   }
 }
 
-/** Without numbers the message has no `numberAttributes`, which a broker before 0.5 rejects. */
 function splitAttributes(
   attributes: Record<string, AttributeValue> | undefined,
 ): Pick<PublishMessage, 'attributes' | 'numberAttributes'> {

@@ -30,7 +30,7 @@ const CALLS_MAX = 128;
 /** These failures precede the request, so it was not applied. */
 const CONNECT_FAILURE = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 /** A client works without these, so a proxy may hide them. */
-const OPTIONAL_ROUTES = new Set<keyof Routes>(['GET /health', 'GET /v1/routing', 'GET /api/v1/cluster/features']);
+const OPTIONAL_ROUTES = new Set<keyof Routes>(['GET /health', 'GET /v1/routing']);
 /** An idle worker repeats these for ever, so HTTP instrumentation makes no spans of them. */
 const UNTRACED_ROUTE = /\/(receive|pop|routing|watch)\b/;
 const NO_BROKER_REMEDY = 'start a broker with `laneway dev`, or set LANEWAY_URL to the address of one';

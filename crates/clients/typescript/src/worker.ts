@@ -6,6 +6,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import { sleep } from './clock.js';
 import { type WorkerStatus, command } from './command/registry.js';
 import { AuthError, LanewayError, UnavailableError, textOf } from './errors.js';
+import { checkLevel } from './features.js';
 import type { Log } from './logger.js';
 import type { Delivery, Handler } from './message.js';
 import { LONG_POLL_LATE_MS } from './one-address.js';
@@ -33,7 +34,7 @@ const UNSETTLED_MAX = 10_000;
 const HOLD_MS_MAX = 5_000;
 /** Handlers that never wait for I/O would otherwise keep timers, signals and responses from being processed. */
 const TURN_MS_MAX = 20;
-/** A poll gets this time to respond before a stop aborts it, because a broker before 0.6 ignores lost receives. */
+/** A poll gets this time to respond before a stop aborts it, because its messages may be on their way. */
 const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
 const FLUSH_MS = 10_000;
@@ -133,6 +134,7 @@ export class QueueWorker<R> implements Worker {
   #finish: (() => void) | undefined;
   /** The asynchronous context of the caller of `run`. */
   #scope!: AsyncResource;
+  #hasCheckedLevel = false;
 
   constructor(transport: Transport, source: Source<R>, handler: Handler | Batching, settings: WorkerSettings) {
     this.#transport = transport;
@@ -390,6 +392,8 @@ export class QueueWorker<R> implements Worker {
     const requestedAt = performance.now();
     const waitMs = poll ? (command.pollMs ?? TUNING.longPollMs) : 0;
     try {
+      if (!this.#hasCheckedLevel) await checkLevel(this.#transport, signal);
+      this.#hasCheckedLevel = true;
       const received = await this.#source.receive({
         limit: request.size,
         prefetch: request.kind === 'poll' ? undefined : request.prefetch,
@@ -441,7 +445,6 @@ export class QueueWorker<R> implements Worker {
     if (isLate) this.#prefetch.reset();
     const batches = toBatches(deliveries, !hints?.unorderedGroups);
     this.#outcomes.needsBackoff = hints?.needsBackoff ?? false;
-    this.#watches.isEnabled = hints?.canWatch ?? false;
     const isOrdered = batches[0]?.lane !== undefined;
     this.#prefetch.noteReceived(deliveries.length, bytes, isOrdered, hints?.mayPrefetch ?? false, hints?.onePerGroup);
     this.#prefetch.noteReceiveTime(performance.now() - requestedAt);

@@ -23,7 +23,7 @@ const THROWN = {
 
 function attemptOf(given) {
   const isJob = given.kind === 'job';
-  const keepsRetrying = given.keepsRetrying ?? undefined;
+  const { keepsRetrying } = given;
   const declared = {
     maxAttempts: given.declaredLimit ?? undefined,
     canDeadLetter: canDeadLetter({ keepsRetrying }, given.queueLimit !== 0),

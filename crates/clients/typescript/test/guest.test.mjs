@@ -7,13 +7,18 @@ import { test } from 'node:test';
 import { Client, ConditionError, LockLostError, UnavailableError } from 'laneway';
 import * as testing from 'laneway/testing';
 
-import { NO_LEADER, connect, createQueue, drain, isSend, range, startProxy, until } from './support.mjs';
-
-/** Responds as a broker before 0.5 does. Without a level, the key may not read it. */
-function oldLevel(path, level) {
-  if (path === '/health') return { status: 200, body: { status: 'healthy' } };
-  if (path === '/api/v1/cluster/features') return level ? { status: 200, body: { level } } : { status: 403 };
-}
+import {
+  NO_LEADER,
+  connect,
+  contents,
+  createQueue,
+  drain,
+  groupFor,
+  isSend,
+  range,
+  startProxy,
+  until,
+} from './support.mjs';
 
 const OVERLOADED = { status: 503, body: { error: 'nothing was done', code: 'overloaded' } };
 
@@ -148,57 +153,44 @@ test('hold waits, renews and releases', async (t) => {
   );
 });
 
-for (const broker of ['new', 'old']) {
-  test(`put leaves a schedule paused on the ${broker} broker`, async (t) => {
-    let mayRead = true;
-    const proxy = await startProxy(t, ({ path, body }) => {
-      if (broker === 'old' && path.includes('keepPaused')) return { status: 400 };
-      return oldLevel(path, 3) ?? (body || mayRead ? undefined : { status: 403 });
-    });
-    const { queue } = await createQueue(connect(t), 'standard');
-    const schedule = connect(t, { urls: proxy.url }).schedule(broker);
-    const put = async (paused) => (await schedule.put(1, { queue: queue.name, cron: '@daily', paused })).paused;
-    assert.deepEqual([await put(), await put(true), await put(), await put(false)], [false, true, true, false]);
-    mayRead = false;
-    assert.deepEqual([await put(true), await put()], [true, broker === 'new']);
-  });
-}
-
-test('a refusal is final if the cluster has the level, whatever its text says', async (t) => {
-  const refusal = { status: 400, body: { error: 'unknown field `burst`, keepPaused' } };
-  const unready = (path) => (path === '/health' ? { status: 503, body: { featureLevel: 4 } } : { status: 403 });
-  for (const level of [(path) => oldLevel(path, 4), unready]) {
-    const proxy = await startProxy(t, ({ path, body }) => (body ? refusal : level(path)));
-    const client = connect(t, { urls: proxy.url });
-    await assert.rejects(client.laneQueue('q').setRate('g', { count: 1, perSeconds: 1 }), { status: 400 });
-    await assert.rejects(client.schedule('s').put(1, { queue: 'q', cron: '@daily' }), { status: 400 });
-    assert.equal(proxy.requests.filter(({ body }) => body).length, 2);
-  }
+test('put leaves a schedule paused', async (t) => {
+  const { queue } = await createQueue(connect(t), 'standard');
+  const schedule = connect(t).schedule('paused');
+  const put = async (paused) => (await schedule.put(1, { queue: queue.name, cron: '@daily', paused })).paused;
+  assert.deepEqual([await put(), await put(true), await put(), await put(false)], [false, true, true, false]);
 });
 
-for (const [status, level] of [
-  [400, undefined],
-  [409, 3],
-]) {
-  test(`a cluster that rejects bursts with ${status} takes only rates that need none`, async (t) => {
-    const proxy = await startProxy(t, ({ path, body }) =>
-      body.includes('burst') ? { status } : oldLevel(path, level),
+for (const kind of ['lane', 'standard']) {
+  test(`${kind}: a worker stops on a cluster below the previous release, once a node is sure of its level`, async (t) => {
+    const responses = [
+      { status: 503, body: { status: 'settling', featureLevel: 1 } },
+      { status: 200, body: { status: 'healthy', featureLevel: 8 } },
+    ];
+    const proxy = await startProxy(
+      t,
+      ({ path }) => path === '/health' && (responses[1] ? responses.shift() : responses[0]),
     );
-    const warnings = [];
-    const client = connect(t, { urls: proxy.url, logger: { warn: (text) => warnings.push(text) } });
-    const { queue: lanes } = await createQueue(client, 'lane');
-    const jobs = client.messageQueue(`old${status}`);
-    for (const set of [(rate) => lanes.setRate('g', rate), (rate) => jobs.create({ limits: { perKey: { rate } } })]) {
-      await set({ count: 5, perSeconds: 1, burst: 5 });
-      assert.deepEqual(warnings, []);
-      await set({ count: 6, perSeconds: 1 });
-      assert.match(warnings.pop(), /allows a burst/);
-      for (const burst of [0, 2]) await assert.rejects(set({ count: 7, perSeconds: 1, burst }), { status });
-    }
-    assert.deepEqual(await lanes.rate('g'), { count: 6, perSeconds: 1 });
-    assert.deepEqual((await jobs.info()).limits, { perKey: { rate: { count: 6, per: 1 } } });
+    const { queue } = await createQueue(connect(t, { urls: proxy.url }), kind);
+    await assert.rejects(queue.worker(assert.fail, groupFor(queue)).run(), {
+      code: 'feature_level_too_low',
+      message: /feature level 8, .* needs level 9: .* "laneway ctl cluster finalize"/,
+    });
+    assert(!proxy.requests.some(({ path }) => /\/(receive|pop)\b/.test(path)));
   });
 }
+
+test('a worker runs if its node is not ready, or a proxy hides the level', async (t) => {
+  for (const health of [
+    { status: 503, body: { status: 'settling', featureLevel: 9 } },
+    { status: 403 },
+    { status: 404 },
+  ]) {
+    const proxy = await startProxy(t, ({ path }) => path === '/health' && health);
+    const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), 'standard');
+    await send(1);
+    assert.deepEqual(await contents(queue), [1]);
+  }
+});
 
 test('a handler with a transaction runs without a broker', async (t) => {
   const proxy = await startProxy(t);

@@ -51,13 +51,6 @@ test('a request that is refused with logs goes again without', async (t) => {
   }
 });
 
-test('a broker without the hint gets no log', async (t) => {
-  const revive = (key, value) => (key === 'keepsLogs' ? undefined : value);
-  const proxy = await startProxy(t, ({ path }) => (path.endsWith('/receive') ? { revive } : undefined));
-  assert.equal((await run(t, proxy.url, throughAllOutcomes())).state, 'succeeded');
-  assert(!proxy.requests.some(({ body }) => body.includes('atMs')));
-});
-
 test('the last lines are kept whatever they hold', async (t) => {
   const values = [...Array(10).fill('€'.repeat(2000)), 'a\ud800\0', { b: 1n }];
   const { log } = await run(t, url, (_, job) => values.forEach((value) => job.log(value)));

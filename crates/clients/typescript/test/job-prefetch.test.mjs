@@ -45,12 +45,6 @@ test('an urgent job overtakes a backlog with priorities', async (t) => {
   assert(receives.every(({ maxMessages }) => maxMessages === 1));
 });
 
-test('a broker without the hints gets the receives of 0.7', async (t) => {
-  const revive = (key, value) => (['acksTakeResults', 'mayPrefetchJobs'].includes(key) ? undefined : value);
-  const { receives } = await run(t, { fault: () => ({ revive }) });
-  assert(!receives.some(({ prefetch, results }) => prefetch ?? results));
-});
-
 test('prefetched jobs go back if their response waited for a blocked event loop', async (t) => {
   const startedAt = performance.now();
   const late = [];

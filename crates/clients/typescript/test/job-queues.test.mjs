@@ -11,14 +11,10 @@ async function summary(queue) {
   return [retention, deadLetterOnRetention, redrive?.maxReceiveCount];
 }
 
-test('a send creates a queue that keeps its jobs, as far as the broker can', async (t) => {
-  const refusal = { status: 400, body: {} };
-  const older = await startProxy(t, ({ body }) => (body.includes('deadLetterOnRetention') ? refusal : undefined));
-  for (const isNew of [true, false]) {
-    const queue = connect(t, isNew ? {} : { urls: older.url }).messageQueue(`sent-${isNew}`);
-    await queue.declare('job').send();
-    assert.deepEqual(await summary(queue), [14 * DAY, isNew, 10]);
-  }
+test('a send creates a queue that keeps its jobs', async (t) => {
+  const queue = connect(t).messageQueue('sent');
+  await queue.declare('job').send();
+  assert.deepEqual(await summary(queue), [14 * DAY, true, 10]);
 });
 
 test('a job ends in a queue that was created with limits', async (t) => {

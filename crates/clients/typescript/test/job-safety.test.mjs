@@ -207,16 +207,3 @@ test('the timeline shows a run that a stop has interrupted, and no other release
   assert.equal(items('release').filter(({ interrupted }) => interrupted).length, 1);
   assert.deepEqual(await timelineOf(handle), ['interrupted', 'succeeded']);
 });
-
-test('a broker without the hints gets no new field and no watch', async (t) => {
-  const revive = (key, value) => (['takesReasons', 'canWatch'].includes(key) ? undefined : value);
-  const { admin, queue, work, sent, items } = await setUp(t, { fault: () => ({ revive }) });
-  await queue.job('long', (_, { signal }) => once(signal, 'abort')).send();
-  await admin.declare('other').send();
-  const stop = work({ concurrency: 2, leaseSeconds: 3, shutdownTimeoutMs: 0 });
-  await until(() => items('nack').length > 0 && sent('visibility').length > 0);
-  await stop();
-  assert.deepEqual(sent('watch'), []);
-  assert(items('release').length > 0);
-  assert.doesNotMatch(JSON.stringify([items('nack'), items('release')]), /"(reason|interrupted)"/);
-});

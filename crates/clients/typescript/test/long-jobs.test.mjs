@@ -228,21 +228,6 @@ test('a follower goes on at another node', async (t) => {
   assert.deepEqual([asked.length, asked[0]], [2, events[0].id]);
 });
 
-test('an older broker gives a clear error', async (t) => {
-  const revive = (key, value) => (key === 'keepsOutput' ? undefined : value);
-  const noRoute = { status: 404, body: { error: { code: 'no_such_route' } } };
-  const proxy = await startProxy(t, ({ path }) => (path.endsWith('/events') ? noRoute : { revive }));
-  const handle = await start(t, (_, job) => job.memo('key', assert.fail), { urls: proxy.url, maxAttempts: 1 });
-  await assert.rejects(handle.result(), /needs release 0\.9/);
-  await assert.rejects(all(handle.follow()), /needs release 0\.9/);
-  const run = async (handler) => (await start(t, handler, { urls: proxy.url, maxAttempts: 1 })).result();
-  assert.equal(await run((_, job) => job.memo('key', assert.fail).catch(({ code }) => code)), 'unsupported');
-  await assert.rejects(
-    run((_, job) => void job.emit(1)),
-    /needs release 0\.9/,
-  );
-});
-
 test('a child process that dies keeps its memos', async (t) => {
   const name = `long${queues++}`;
   const files = ['../dist/bin.js', 'modules/agents.mjs'].map((path) => fileURLToPath(new URL(path, import.meta.url)));

@@ -6,7 +6,7 @@ import { test } from 'node:test';
 
 import { InvalidRequestError, RetryAfter } from 'laneway';
 
-import { connect, counts, createQueue, range, startProxy, until } from './support.mjs';
+import { connect, range, startProxy, until } from './support.mjs';
 
 let queues = 0;
 const newQueue = (client) => client.messageQueue(`named${queues++}`);
@@ -18,15 +18,6 @@ async function attemptsOf(handle) {
   await assert.rejects(handle.result(), { state: 'failed' });
   return (await handle.status()).attempts;
 }
-
-/** It knows nothing of feature level 5. */
-const oldBroker = (t) =>
-  startProxy(t, ({ path, body }) => {
-    if (path === '/health') return { status: 200, body: { status: 'healthy' } };
-    const isNew =
-      /"(jobId|maxAttempts)"|"backoff":{/.test(body) || (path.includes('/schedules/') && /"keep"/.test(body));
-    return isNew ? { status: 400 } : undefined;
-  });
 
 test("a job's attempts and backoff replace the queue's, and a send's replace both", async (t) => {
   const client = connect(t);
@@ -71,26 +62,6 @@ test('retryOn and giveUpOn choose the errors that are retried', async (t) => {
   assert.equal((await queue.findMessage(handles[1].id)).progress[0].failures[0].errorClass, 'Declined');
   for (const bad of [{ retryOn: Error }, { giveUpOn: [() => {}] }, { backoff: 5 }, { backoff: { delayMs: NaN } }])
     assert.throws(() => queue.job('bad', fail, bad), InvalidRequestError);
-});
-
-test('with a broker of release 0.4, the worker applies the declaration, and a schedule has a stable id', async (t) => {
-  const client = connect(t, { urls: (await oldBroker(t)).url });
-  const { queue } = await createQueue(client, 'standard', 5);
-  const job = queue.job('job', fail, { maxAttempts: 3, backoff: AT_ONCE });
-  const ids = [];
-  queue.job('tick', (_, { id }) => (ids.push(id), fail()), { cron: '@yearly', maxAttempts: 2, backoff: AT_ONCE });
-  const flow = client.workflow();
-  flow.step('only', [job.call()]);
-  const started = await flow.start();
-  const [handle, refused] = await Promise.allSettled([job.send(), job.send({}, { jobId: randomUUID() })]);
-  assert.equal(refused.reason.status, 400);
-  // The worker's own backoff would outlast the test.
-  work(queue, { retryDelayMs: 3_600_000 });
-  assert.equal(await attemptsOf(handle.value), 3);
-  assert.equal((await started.wait()).state, 'failed');
-  const { id } = await client.schedule(`${queue.name}.tick`).run();
-  await until(async () => (await counts(queue)).deadLetters === 3);
-  assert.deepEqual(ids, [id, id]);
 });
 
 test('a chosen id is stored once, and finds, moves, replays and cancels its job', async (t) => {
@@ -180,25 +151,6 @@ test('the list takes a name of any length', async (t) => {
   const { id } = await job.send();
   assert.equal((await client.jobs({ queue: queue.name, name: job.name }).next()).value?.id, id);
   await assert.rejects(client.jobs({ since: 3600 }).next(), /since must be a valid Date, such as/);
-});
-
-test('what an older broker does not know asks for an upgrade', async (t) => {
-  let message;
-  const proxy = await startProxy(t, ({ path }) =>
-    path.startsWith('/v1/jobs')
-      ? { status: 404, body: { error: 'not found', code: 'no_such_route' } }
-      : { status: 400, body: { error: { code: 'invalid_request', message } } },
-  );
-  const client = connect(t, { urls: proxy.url });
-  for (const field of ['messages[0].jobId', 'message.keep', 'steps[0].jobs[1].maxAttempts', 'message.backoff']) {
-    const option = field.split('.').at(-1);
-    message = `bad body at ${field}: unknown field \`${option}\`, expected one of \`body\``;
-    await assert.rejects(newQueue(client).send({}, { keepMs: 60_000, jobId: randomUUID() }), {
-      name: 'InvalidRequestError',
-      message: new RegExp(`^a job's ${option} needs release 0.5 .* upgrade`),
-    });
-  }
-  await assert.rejects(client.jobs().next(), { name: 'NotFoundError', message: /listing jobs needs release 0.5/ });
 });
 
 test('scheduled runs overlap without a unique key', async (t) => {

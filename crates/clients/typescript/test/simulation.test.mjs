@@ -48,7 +48,6 @@ function draw(seed) {
     options: { concurrency: pick([2, 8, 8]), prefetch: pick([undefined, undefined, 4]), ...(size && { size }) },
     events: some(Object.values(EVENTS)).map((event) => [Math.floor(random() * 30_000), event]),
     fault: () => random() < 0.15 && pick(faults),
-    canWatch: random() < 0.7,
   };
 }
 
@@ -226,15 +225,6 @@ test('a suspect that is postponed, or waits for a long job, lets last attempts r
     const { runs } = await simulate({ jobs: [{ does: 'return', maxAttempts: 1, readyAt: 2_000 }, ...others] });
     assert(runs.find(({ lease }) => lease.job.id === '0').at < 35_000);
   }
-});
-
-test('a cluster that refuses a delay gets a plain release', async () => {
-  const jobs = [
-    { does: 'wait', ms: 2_500, expiries: 4 },
-    { does: 'return', maxAttempts: 1, readyAt: 1_000 },
-  ];
-  const world = await simulate({ jobs, fault: ({ json }) => json.receipts?.[0].delay && 400 });
-  assert.deepEqual(verbs(world), ['ack', 'release', 'release', 'ack']);
 });
 
 test('a job with two attempts survives two deploys, which take less than 30 s', async () => {

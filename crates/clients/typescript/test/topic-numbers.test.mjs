@@ -13,7 +13,6 @@ test('a numeric filter matches attributes that are numbers', async (t) => {
   await topic.create();
   await topic.subscribe({ queue, raw: true, filter: { price: [{ numeric: ['>', 100] }] } });
   await topic.publish('text', { attributes: { price: '120' } });
-  // An older broker would reject the field.
   assert.doesNotMatch(proxy.requests.at(-1).body, /numberAttributes/);
   await topic.publish('cheap', { attributes: { price: 99 } });
   await assert.rejects(topic.publish('no number', { attributes: { price: NaN } }), InvalidRequestError);

@@ -155,7 +155,7 @@ class Child {
   }
 
   run(delivery: Delivery<string>): Promise<string | undefined> {
-    const { id, queue, lane, body, data, attempt, attributes, job, receipt, keepsLog, keepsOutput } = delivery;
+    const { id, queue, lane, body, data, attempt, attributes, job, receipt, keepsLog } = delivery;
     this.#delivery = delivery;
     this.jobs++;
     this.hasStarted = false;
@@ -173,7 +173,6 @@ class Child {
         job,
         receipt,
         keepsLog,
-        keepsOutput,
       } satisfies Assignment);
     });
   }

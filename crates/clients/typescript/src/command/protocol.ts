@@ -7,7 +7,7 @@ import type { Rejection } from './rejections.js';
 
 export type Assignment = Pick<
   Delivery<string>,
-  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog' | 'keepsOutput'
+  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog'
 >;
 
 /**

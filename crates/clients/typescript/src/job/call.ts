@@ -63,11 +63,7 @@ export class JobCall<R = unknown> {
    * @internal
    */
   async encode(key?: string): Promise<WorkflowJob> {
-    const job = { ...(await this.check()), key };
-    if (Object.keys(this.#declared).length === 0) return job;
-    const retry = { repeatable: true, isRead: true };
-    const takesRetries = await this.queue.context.transport.retry(retry, () => this.queue.takesRetries());
-    return takesRetries ? { ...this.#declared, ...job } : job;
+    return { ...this.#declared, ...(await this.check()), key };
   }
 
   /**

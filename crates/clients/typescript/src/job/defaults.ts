@@ -28,14 +28,8 @@ export async function createWithDefaults<T>(create: Create<T>, name: string, giv
       if (!isRefusal(error)) throw error;
     }
   }
-  if (settings.redrive && (given.deadLetterOnExpiry ?? given.deadLetterOnRetention) === undefined) {
-    try {
-      return await create(name, { ...settings, deadLetterOnRetention: true });
-    } catch (error) {
-      // The setting needs feature level 7.
-      if (!isRefusal(error)) throw error;
-    }
-  }
+  if (settings.redrive && (given.deadLetterOnExpiry ?? given.deadLetterOnRetention) === undefined)
+    settings.deadLetterOnRetention = true;
   return create(name, settings);
 }
 

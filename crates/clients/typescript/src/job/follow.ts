@@ -3,7 +3,7 @@
 import type { Readable } from 'node:stream';
 
 import { hasFakeTimers, sleep } from '../clock.js';
-import { LanewayError, UnavailableError, checkOptions, invalid, needsLevel9, textOf } from '../errors.js';
+import { LanewayError, UnavailableError, checkOptions, invalid, textOf } from '../errors.js';
 import { fromJson } from '../from-json.js';
 import { testMode } from '../testing/switches.js';
 import { type Transport, backoffMs, parseResponse } from '../transport.js';
@@ -108,7 +108,6 @@ async function connect(
     throw new Error('the response is no stream of events');
   } catch (cause) {
     if (signal?.aborted) return undefined;
-    if (cause instanceof LanewayError && cause.code === 'no_such_route') throw needsLevel9('following a job');
     if (cause instanceof LanewayError && !cause.retryable) throw cause;
     leave();
     if (cause instanceof LanewayError) throw cause;

@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
 
 import { sleep } from '../clock.js';
-import { JobError, LanewayError, NEEDS_UPGRADE, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
+import { JobError, LanewayError, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
 import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
 import type * as wire from '../wire.js';
@@ -183,10 +183,7 @@ export async function* listJobs(transport: Transport, filter: JobFilter): AsyncG
   let cursor: string | undefined;
   do {
     const query = { ...filter, name, since: since?.toISOString(), limit: PAGE_SIZE, cursor };
-    const page = await transport.call('GET /v1/jobs', { query }).catch((error: LanewayError) => {
-      if (error.code === 'no_such_route') error.message = `listing jobs ${NEEDS_UPGRADE}`;
-      throw error;
-    });
+    const page = await transport.call('GET /v1/jobs', { query });
     yield* page.jobs as JobStatus[];
     cursor = page.nextCursor ?? undefined;
   } while (cursor);

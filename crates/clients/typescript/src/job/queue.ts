@@ -2,10 +2,8 @@
 
 import { command } from '../command/registry.js';
 import { AuthError, LanewayError, invalid } from '../errors.js';
-import { hasNamedJobs, hasOwnLimits } from '../features.js';
 import type { Delivery } from '../message.js';
 import type { Context } from '../queue.js';
-import { remember } from '../remember.js';
 import type { Retries } from '../retries.js';
 import type { ScheduleSettings } from '../schedule.js';
 import { testMode } from '../testing/switches.js';
@@ -65,32 +63,6 @@ export class JobQueue {
     this.foreign.add(name);
     command.queues?.add(this);
   }
-
-  /**
-   * Whether a job is sent with its declared attempts and backoff. If not, its worker applies them. Below feature level 9,
-   * a job keeps retrying without a dead-letter queue, so no worker may take an attempt for its last.
-   */
-  async takesRetries(): Promise<boolean> {
-    if (testMode.standIn) return true;
-    try {
-      const { transport } = this.context;
-      return (await hasNamedJobs(transport)) && ((await this.#hasDeadLetterQueue()) || (await hasOwnLimits(transport)));
-    } catch (error) {
-      // It will be created with one.
-      if (isMissingQueue(error)) return true;
-      throw error;
-    }
-  }
-
-  /** A key that may only send cannot tell, and assumes the queue that the library creates. */
-  readonly #hasDeadLetterQueue = remember(async () => {
-    try {
-      return Boolean((await this.context.transport.attempt('GET /v1/queues/{id}', { parameter: this.name })).redrive);
-    } catch (error) {
-      if (isForbidden(error)) return true;
-      throw error;
-    }
-  }, Boolean);
 
   /** Leaves an existing queue as it is. Concurrent callers share the requests. */
   createIfMissing(notFound?: unknown): Promise<void> {

@@ -1,7 +1,7 @@
 /** The memos and the output of one run of a job, on their way to and from the broker. */
 
 import { nextTurn, sleep } from '../clock.js';
-import { DeadLetter, LanewayError, Postpone, errorOf, needsLevel9, textOf } from '../errors.js';
+import { DeadLetter, LanewayError, Postpone, errorOf, textOf } from '../errors.js';
 import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
 import { isTooLarge, sendSplitting } from '../split.js';
@@ -45,8 +45,7 @@ export class RunStore implements Store {
   #isLost = false;
 
   constructor(transport: Transport, delivery: Delivery<string>) {
-    if (!delivery.keepsOutput) this.#refusal = needsLevel9("a job's memo or output");
-    else if (!delivery.job)
+    if (!delivery.job)
       this.#refusal = new LanewayError('this job has no record for memos or output: send it with keepMs', {
         code: 'no_record',
       });
@@ -71,7 +70,7 @@ export class RunStore implements Store {
       // Another attempt would meet the same limit.
       this.#error ??= new DeadLetter(`payload_too_large: ${textOf(error)}`);
     }
-    return (this.#error ??= code === 'no_such_route' ? needsLevel9("a job's memo or output") : (error as Error));
+    return (this.#error ??= error as Error);
   }
 
   load(): Promise<Map<string, StoredMemo>> {

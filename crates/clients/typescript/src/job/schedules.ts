@@ -1,7 +1,6 @@
 /** Keeps a queue's schedules in step with its jobs. A worker does this at its start, and repeats it after a failure. */
 
 import { type LanewayError, NotFoundError, textOf } from '../errors.js';
-import { hasNamedJobs } from '../features.js';
 import { toJson } from '../json.js';
 import { listAll, toSeconds } from '../queue.js';
 import type { Schedule, ScheduleSpec } from '../wire.js';
@@ -14,13 +13,7 @@ export async function putSchedules(queue: JobQueue): Promise<void> {
     if (!schedule) continue;
     const parameter = `${queue.name}.${name}`;
     const { everyMs, uniqueKey = await storedUniqueKey(queue, parameter), ...times } = schedule;
-    const message = {
-      body: '{}',
-      attributes: { job: name },
-      uniqueKey,
-      ...((await hasNamedJobs(transport)) && { keep: KEEP_MS / 1000 }),
-      ...((await queue.takesRetries()) && retries),
-    };
+    const message = { body: '{}', attributes: { job: name }, uniqueKey, keep: KEEP_MS / 1000, ...retries };
     const every = toSeconds('everyMs', everyMs);
     const body = toJson({ queue: queue.name, ...times, every, message } satisfies ScheduleSpec);
     const request = { parameter, query: { keepPaused: true }, body };

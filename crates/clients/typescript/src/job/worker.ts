@@ -2,7 +2,6 @@
 
 import { command } from '../command/registry.js';
 import { DeadLetter, LanewayError, checkInteger, checkOptions, invalid } from '../errors.js';
-import { hasOwnLimits } from '../features.js';
 import type { MessageQueueInfo } from '../info.js';
 import type { Delivery, Message } from '../message.js';
 import { WORK_OPTIONS, type WorkOptions, createWorker } from '../queue.js';
@@ -192,24 +191,16 @@ class JobSource extends MessageSource {
   }
 
   async #prepare(): Promise<void> {
-    const { context, jobs } = this.#queue;
+    const { context } = this.#queue;
     const info = await this.#readQueue();
-    const limit = info?.redrive?.maxReceiveCount;
-    for (const [name, { retries }] of jobs) {
-      if (limit !== undefined && (retries.maxAttempts ?? 0) > limit && !(await this.#queue.takesRetries()))
-        context.warn(
-          `job ${JSON.stringify(name)} gets only the ${limit} attempts of its queue; raise the queue's maxReceives`,
-        );
-    }
     const limits = this.#queue.canDeadLetter ? attemptLimits(this.#queue) : undefined;
     if (limits?.size) this.#headers['x-laneway-job-attempts'] = String(limits);
     this.#sentLimits = new Map(limits);
     await putSchedules(this.#queue);
     await reportStaleSchedules(this.#queue, this.#options.prunesSchedules);
     if (info && !info.redrive) {
-      const which = (await hasOwnLimits(context.transport)) ? ' unless they were sent with maxAttempts' : '';
       context.warn(
-        `the queue ${JSON.stringify(this.queue)} has no dead-letter queue, so failing jobs keep retrying${which}`,
+        `the queue ${JSON.stringify(this.queue)} has no dead-letter queue, so failing jobs keep retrying unless they were sent with maxAttempts`,
       );
     }
     this.#isPrepared = true;

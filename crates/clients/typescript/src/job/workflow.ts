@@ -15,7 +15,7 @@ import { withQueues } from './queue.js';
 export interface WorkflowOptions {
   /** While the record of a workflow with this key lasts, `start` returns that one. */
   key?: string;
-  /** The tenant of all its jobs, whose turns, pause and limits they follow. It needs release 0.8. */
+  /** The tenant of all its jobs, whose turns, pause and limits they follow. */
   group?: string;
   /** How long its records last after its end. The default is a day. */
   keepMs?: number;

@@ -174,7 +174,6 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
       attempt: ++sent.attempts,
       job: record,
       keepsLog: true,
-      keepsOutput: true,
     },
     sent.id,
   );

@@ -68,7 +68,7 @@ export function detailsOf(thrown: unknown): ErrorDetails {
 }
 
 /**
- * Repeats a refused request without its details: a broker before 0.4 does not know them, and they may be too large.
+ * Repeats a refused request without its details, which a proxy may reject for their size or content.
  * If the caller `canSplit` the request, a 413 is left to it.
  */
 export async function sendWithDetails<T extends ErrorDetails, R>(

@@ -98,16 +98,16 @@ function applyDeclaration({ number, job, start }: Attempt, declared: Declaration
 }
 
 /**
- * The limit that was sent with the job wins. An older sender or broker sets none.
+ * The limit that was sent with the job wins. A sender may set none.
  * The declared limit grows by the attempts of workers that did not know the job.
  */
 export function attemptLimitOf(declaredLimit: number | undefined, job: Attempt['job']): number | undefined {
   return job?.maxAttempts ?? (declaredLimit && declaredLimit + (job?.unstarted ?? 0));
 }
 
-/** From feature level 9 the broker says so for each job, because one with its own limit needs no dead-letter queue. */
+/** The broker says so for each job, because one with its own limit needs no dead-letter queue. */
 export function canDeadLetter(job: Attempt['job'], hasDeadLetterQueue: boolean): boolean {
-  return job?.keepsRetrying === undefined ? hasDeadLetterQueue : !job.keepsRetrying;
+  return job ? !job.keepsRetrying : hasDeadLetterQueue;
 }
 
 /**

@@ -1,8 +1,6 @@
 /** Receives from a standard or FIFO message queue. */
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
-import { type LanewayError, NotFoundError } from '../errors.js';
+import type { LanewayError } from '../errors.js';
 import { fromJson } from '../from-json.js';
 import { Delivery } from '../message.js';
 import { remember } from '../remember.js';
@@ -19,7 +17,6 @@ import type {
   SettleResponse,
   SettleResult,
   VisibilityChange,
-  WorkerHints,
 } from '../wire.js';
 import { sendWithDetails } from './details.js';
 import { canDeadLetter, isLastFailure } from './fate.js';
@@ -37,7 +34,6 @@ import {
   WANT_HINTS,
   mergeVerdicts,
 } from './source.js';
-import { DEFER_MS } from './suspects.js';
 import { TUNING } from './tuning.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
@@ -103,8 +99,6 @@ export class MessageSource implements Source<string> {
   readonly #transport: Transport;
   readonly identity: Record<string, string>;
   readonly #lost = new LostReceives();
-  takesResults = false;
-  #takesReasons = false;
   #plainUntil = 0;
   /** The progress that each renewal in flight carries, and when it was sent. */
   readonly #progressInFlight = new Map<Map<Delivery<string>, string>, number>();
@@ -123,6 +117,10 @@ export class MessageSource implements Source<string> {
     this.identity = identify(concurrency);
   }
 
+  get takesResults(): boolean {
+    return performance.now() >= this.#plainUntil;
+  }
+
   get hasLostReceives(): boolean {
     return this.#lost.mayHoldMessages;
   }
@@ -138,7 +136,7 @@ export class MessageSource implements Source<string> {
 
   async receive(receive: Receive<string>, headers?: Record<string, string>): Promise<Received<string>> {
     const { acks, prefetch, waitMs, node, signal } = receive;
-    const { ack } = encode(acks, false);
+    const { ack } = encode(acks);
     const hasLogs = ack.receipts.some(({ log }) => log);
     const hasResults = hasLogs || ack.receipts.some(({ result }) => result !== undefined);
     const json = JSON.stringify({
@@ -163,21 +161,18 @@ export class MessageSource implements Source<string> {
         ),
       );
       const { hints } = body;
-      if (hints) this.#takesReasons = hints.takesReasons === true;
-      if (hints && performance.now() < this.#plainUntil) hints.mayPrefetchJobs = false;
-      else if (hints) this.takesResults = hints.acksTakeResults ?? false;
+      if (hints && !this.takesResults) hints.mayPrefetchJobs = false;
       // The retry goes to `#ack`, which fails a job whose result is too large.
       const results = body.acks?.map((result) => (result.error?.code === 'payload_too_large' ? undefined : result));
       const verdicts = ack.judge(Array<Verdict>(acks.length).fill('ok'), results);
       return {
-        deliveries: body.messages.map((message) => this.#delivery(message, hints)),
+        deliveries: body.messages.map((message) => this.#delivery(message)),
         bytes: text.length,
         hints,
         verdicts,
       };
     } catch (error) {
       if (!(hasResults || prefetch) || !REFUSED_STATUSES.includes((error as LanewayError).status ?? 0)) throw error;
-      this.takesResults = false;
       this.#plainUntil = performance.now() + PLAIN_RECEIVES_MS;
       return { deliveries: [], bytes: 0, verdicts: [] };
     }
@@ -207,7 +202,7 @@ export class MessageSource implements Source<string> {
 
   /** The other requests may overtake the acks: a FIFO message is not delivered while an earlier one is in flight. */
   async #settleNow(settlements: readonly Settlement<string>[], judge: (error: unknown) => Verdict): Promise<Verdict[]> {
-    const { ack, release, sleep, fail, deadLetter } = encode(settlements, this.#takesReasons);
+    const { ack, release, sleep, fail, deadLetter } = encode(settlements);
     const verdicts = settlements.map((): Verdict => 'ok');
     const [transport, parameter] = [this.#transport, this.queue];
     const send = async <T>(
@@ -228,7 +223,9 @@ export class MessageSource implements Source<string> {
       );
     const acked = send(ack, ({ receipts }) => this.#ack(receipts));
     await Promise.all([
-      send(release, ({ receipts }) => this.#release(receipts)),
+      send(release, ({ receipts }) =>
+        post(receipts, (body) => transport.request('POST /v1/queues/{id}/release', { parameter, body })),
+      ),
       send(sleep, ({ receipts }) => this.#sleep(receipts)),
       sendFailures(fail, 'POST /v1/queues/{id}/nack'),
       // Only the first unsettled message of a FIFO group can become a dead letter.
@@ -270,7 +267,7 @@ export class MessageSource implements Source<string> {
     );
   }
 
-  /** A job whose result alone is too large for a proxy or an earlier broker fails. */
+  /** A job whose result alone is too large for a proxy or the broker fails. */
   async #ack(deliveries: readonly Delivery<string>[]): Promise<SettleResponse> {
     const fail = (delivery: Delivery<string>, why: string): Promise<SettleResult> => {
       const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result ?? '')} bytes ${why}`;
@@ -295,33 +292,15 @@ export class MessageSource implements Source<string> {
     }
   }
 
-  /** A suspect can come from a newer cluster than this queue's, which refuses a delay. The wait prevents a tight loop. */
-  async #release(receipts: Release[]): Promise<SettleResponse> {
-    try {
-      return await post(receipts, (body) =>
-        this.#transport.request('POST /v1/queues/{id}/release', { parameter: this.queue, body }),
-      );
-    } catch (error) {
-      const { status } = error as LanewayError;
-      if ((status !== 400 && status !== 409) || receipts.every((item) => typeof item === 'string')) throw error;
-      await sleep(DEFER_MS);
-      return this.#release(receipts.map((item) => (typeof item === 'string' ? item : item.receipt)));
-    }
-  }
-
   async #sleep(sleepers: Sleeper[]): Promise<SettleResponse> {
     const receipts = sleepers.map(({ item }) => item);
-    const response = await post(receipts, (body) =>
+    const { results } = await post(receipts, (body) =>
       this.#transport.request('POST /v1/queues/{id}/sleep', { parameter: this.queue, body }),
-    ).catch((error: unknown) => {
-      if (!(error instanceof NotFoundError)) throw error;
-    });
-    const results = response?.results ?? [];
+    );
     for (const [at, { receipt, log }] of receipts.entries()) {
       const error = results[at]?.error;
-      if (response && error?.code !== 'invalid_request') continue;
-      const why = error?.message ?? 'it needs release 0.7 of the broker';
-      results[at] = await this.#failRefused(sleepers[at]?.job, { receipt, log }, `cannot sleep: ${why}`);
+      if (error?.code !== 'invalid_request') continue;
+      results[at] = await this.#failRefused(sleepers[at]?.job, { receipt, log }, `cannot sleep: ${error.message}`);
     }
     return { results };
   }
@@ -364,9 +343,8 @@ export class MessageSource implements Source<string> {
       const delivery = batch.deliveries[to];
       if (!ending || !delivery?.onDeadLetter) continue;
       const isLast = isLastFailure({ number: delivery.attempt, job: delivery.job }, ending, await this.#attemptLimit());
-      const reason = ending.action === 'fail' ? ending.reason : undefined;
-      // The broker gives an unknown job more deliveries. Before feature level 9, it goes by the error's text.
-      if (reason === 'unknownJob' || (reason && !this.#takesReasons)) {
+      // The broker gives an unknown job more deliveries.
+      if (ending.action === 'fail' && ending.reason === 'unknownJob') {
         if (delivery.job ? isLast !== false && (await this.#hasFailed(delivery.job)) : isLast)
           delivery.onDeadLetter?.(true);
       } else if (isLast) delivery.onDeadLetter?.(true);
@@ -399,13 +377,8 @@ export class MessageSource implements Source<string> {
     return settlements.filter(({ batch }) => !batch.deliveries.some((delivery) => retried.includes(delivery)));
   }
 
-  #delivery(
-    { messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage,
-    hints: WorkerHints | null | undefined,
-  ): Delivery<string> {
+  #delivery({ messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage): Delivery<string> {
     const lane = groupId ?? undefined;
-    // Only from feature level 9 does its absence mean that a limit ends the job.
-    if (job && this.#takesReasons) job.keepsRetrying ??= false;
     return new Delivery(
       {
         id: messageId,
@@ -416,8 +389,7 @@ export class MessageSource implements Source<string> {
         attempt: receiveCount,
         attributes,
         job: job ?? undefined,
-        keepsLog: hints?.keepsLogs === true && Boolean(job),
-        keepsOutput: hints?.keepsOutput === true,
+        keepsLog: Boolean(job),
       },
       receipt,
     );
@@ -432,10 +404,7 @@ export class MessageSource implements Source<string> {
   }
 }
 
-function encode(
-  settlements: readonly Settlement<string>[],
-  takesReasons: boolean,
-): {
+function encode(settlements: readonly Settlement<string>[]): {
   ack: Items<Delivery<string>>;
   release: Items<Release>;
   sleep: Items<Sleeper>;
@@ -462,7 +431,7 @@ function encode(
     switch (ending.action) {
       case 'release': {
         const delay = ending.deferMs ? Math.ceil(ending.deferMs / 1000) : undefined;
-        const interrupted = (takesReasons && delivery.job && ending.interrupted) || undefined;
+        const interrupted = (delivery.job && ending.interrupted) || undefined;
         items.release.add(owner, delay || log || interrupted ? { receipt, delay, log, interrupted } : receipt);
         break;
       }
@@ -471,8 +440,7 @@ function encode(
         break;
       case 'fail': {
         const delay = ending.delayMs && Math.min(Math.ceil(ending.delayMs / 1000), DELAY_SECONDS_MAX);
-        const reason = takesReasons ? ending.reason : undefined;
-        items.fail.add(owner, { receipt, error: ending.error, reason, delay, log, ...ending.details });
+        items.fail.add(owner, { receipt, error: ending.error, reason: ending.reason, delay, log, ...ending.details });
         break;
       }
       case 'deadLetter':

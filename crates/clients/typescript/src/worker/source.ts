@@ -91,7 +91,7 @@ export interface Received<R> {
   readonly deliveries: Delivery<R>[];
   readonly bytes: number;
   readonly verdicts: Verdict[];
-  /** A broker before 0.4 sends none. */
+  /** Only with messages. */
   readonly hints?: WorkerHints | null;
   /** Only for a job worker: whether these jobs may wait for a handler. */
   mayPrefetchJobs?: boolean;

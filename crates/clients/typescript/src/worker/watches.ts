@@ -15,8 +15,6 @@ export interface WatchEvents<R> {
 }
 
 export class Watches<R> {
-  /** Whether the broker has the route. */
-  isEnabled = false;
   readonly #transport: Transport;
   readonly #queue: string;
   readonly #events: WatchEvents<R>;
@@ -34,7 +32,7 @@ export class Watches<R> {
   }
 
   tick(now: number, running: Iterable<Batch<R>>): void {
-    if (!this.isEnabled || now < this.#startedAt + this.#intervalMs) return;
+    if (now < this.#startedAt + this.#intervalMs) return;
     const due: [Delivery<R>, Batch<R>][] = [];
     for (const batch of running) {
       const isLong = now - Math.max(batch.startedAt, batch.receivedAt) >= INTERVAL_MS;

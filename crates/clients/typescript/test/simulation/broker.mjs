@@ -24,10 +24,6 @@ export class Broker {
   /** Without it, leases do not run out. */
   hasQuorum = true;
   isDiskLow = false;
-  /** Without them, it refuses results and prefetch in a receive, as 0.7 does. */
-  hasJobHints = true;
-  /** Whether it has feature level 9, with reasons and watches. */
-  canWatch = true;
   #clock;
   #onEnd;
 
@@ -51,13 +47,13 @@ export class Broker {
 
   serve(request, respond) {
     const { verb, json, headers, path } = request;
+    if (verb === 'health') return respond(200, { status: 'healthy', featureLevel: 9 });
     if (verb === 'watch') return this.#watch(request, respond);
     if (verb === 'memos') return this.#readMemos(json, respond);
     if (json.receipts) return respond(200, { results: json.receipts.map((item) => this.#settle(verb, item)) });
     if (path.startsWith('/v1/jobs/')) return respond(200, { state: this.jobs[verb].state });
     if (verb !== 'receive') return respond(200, { q: QUEUE, schedules: { schedules: [] }, livez: {} }[verb]);
-    if ((!this.hasJobHints && (json.prefetch || json.results)) || (json.prefetch && json.waitTime))
-      return respond(400, failure('bad_request'));
+    if (json.prefetch && json.waitTime) return respond(400, failure('bad_request'));
     const lost = headers['x-laneway-lost-receives'] ?? '';
     for (const { lease } of this.jobs) if (lease && lost.includes(lease.receiveId)) this.#end(lease, 'release');
     const acks = (json.ack ?? json.results)?.map((item) => this.#settle('ack', item));
@@ -67,10 +63,8 @@ export class Broker {
       const messages = this.hasQuorum ? this.#receive(request) : [];
       if (messages.length === 0 && this.#clock.now < deadline) return this.#clock.after(TICK_MS, poll);
       const leases = messages.map(({ receipt }) => this.leases.get(receipt));
-      const mayPrefetchJobs = this.hasJobHints && leases.every(({ mayWait }) => mayWait);
-      const hints = { mayPrefetch: false, needsBackoff: false, acksTakeResults: this.hasJobHints, mayPrefetchJobs };
-      hints.keepsOutput = true;
-      if (this.canWatch) Object.assign(hints, { canWatch: true, takesReasons: true });
+      const mayPrefetchJobs = leases.every(({ mayWait }) => mayWait);
+      const hints = { mayPrefetch: false, needsBackoff: false, mayPrefetchJobs };
       if (json.prefetch && !mayPrefetchJobs)
         for (const { receipt } of messages.splice(json.maxMessages - json.prefetch)) this.#settle('release', receipt);
       request.onRead = () => messages.forEach(({ receipt }) => (this.leases.get(receipt).readAt = this.#clock.now));
@@ -142,7 +136,7 @@ export class Broker {
 
   #end(lease, verb, item = {}) {
     const { job } = lease;
-    const isUnknown = this.canWatch ? item.reason === 'unknownJob' : item.error?.startsWith('unknown job "');
+    const isUnknown = item.reason === 'unknownJob';
     const isFree =
       ['release', 'sleep'].includes(verb) ||
       (verb === 'expiry' && lease.confirmStart && ++job.unconfirmed < 6) ||

@@ -83,7 +83,6 @@ export const EVENTS = {
   concurrency: (world) => world.process.post(() => world.workers[0].setConcurrency(world.pick([1, 3, 8]))),
   outage: (world) => world.during((isOn) => (world.broker.hasQuorum = !isOn)),
   cutOff: (world) => world.during((isOn) => ((world.isCutOff = isOn), world.excuse('cut off'))),
-  olderCluster: (world) => world.during((isOn) => (world.broker.hasJobHints = !isOn)),
   lowDisk: (world) => world.during((isOn) => (world.broker.isDiskLow = isOn)),
 };
 
@@ -118,7 +117,6 @@ export class World {
       onTimeout: job.declared?.onTimeout ?? plan.options?.onTimeout,
     }));
     this.broker = new Broker(this.clock, jobs, (lease, verb) => this.#onEnd(lease, verb));
-    this.broker.canWatch = plan.canWatch ?? true;
   }
 
   pick = (values) => values[Math.floor(this.random() * values.length)];
