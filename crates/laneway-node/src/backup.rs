@@ -25,7 +25,6 @@ pub use self::offline::{OfflineError, PartitionState};
 pub use self::recover::Recovery;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::options::NodeLimits;
-pub use crate::released::restore;
 
 /// Among a backup's settings if its cluster required credentials.
 const AUTHENTICATION: &str = "authentication";

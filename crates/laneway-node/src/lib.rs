@@ -86,7 +86,7 @@ pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};
 pub use migrate::PeerBelowFloor;
 pub use node::{Node, Recovered, StartError};
 pub use options::{
-    EncryptionKey, NAMES_BYTES_MAX, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX,
+    EncryptionKey, NAMES_BYTES_MAX, NodeConfig, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX,
     PeerNetOptions, RaftOptions, StorageOptions,
 };
 pub use released::NodeOptions;

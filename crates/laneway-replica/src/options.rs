@@ -10,7 +10,7 @@ use crate::memory::{MemoryPlan, ProcessLimit};
 /// The default of [`NodeLimits::names_bytes_max`].
 pub const NAMES_BYTES_MAX: usize = 447 - 36;
 
-/// Settings of a node beyond `NodeOptions`. Start from [`Default`]: fields are added over time.
+/// Settings of a node beyond `NodeConfig`. Start from [`Default`]: fields are added over time.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeSettings {

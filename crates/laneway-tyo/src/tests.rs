@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use laneway_node::internal::test_util::one_partition;
-use laneway_node::{Node, NodeOptions};
+use laneway_node::{Node, NodeConfig};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -39,7 +39,7 @@ impl Server {
         Self::start_with(auth, |_| {})
     }
 
-    fn start_with(auth: &Value, configure: impl FnOnce(&mut NodeOptions)) -> Self {
+    fn start_with(auth: &Value, configure: impl FnOnce(&mut NodeConfig)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let runtime = Runtime::new().unwrap();
         let mut node_options = one_partition(directory.path());

@@ -8,7 +8,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use laneway_http::{HttpConfig, Listener, serve_gateway};
 use laneway_node::access::MasterKey;
 use laneway_node::internal::test_util::{self, TestCluster, advance, eventually};
-use laneway_node::{ClusterChange, EncryptionKey, FeatureLevel, Node, NodeLimits, NodeOptions, NodeSettings};
+use laneway_node::{ClusterChange, EncryptionKey, FeatureLevel, Node, NodeConfig, NodeLimits, NodeSettings};
 use laneway_tls::Stream;
 use laneway_topics::internal as topics;
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ pub(crate) fn is_simulated() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
-async fn new_cluster(nodes: usize, tune: fn(&mut NodeOptions)) -> TestCluster {
+async fn new_cluster(nodes: usize, tune: fn(&mut NodeConfig)) -> TestCluster {
     if is_simulated() {
         TestCluster::new(nodes, tune)
     } else {
@@ -48,7 +48,7 @@ async fn new_cluster(nodes: usize, tune: fn(&mut NodeOptions)) -> TestCluster {
 
 /// What a broker starts with.
 pub(crate) struct Setup {
-    pub(crate) node: NodeOptions,
+    pub(crate) node: NodeConfig,
     pub(crate) settings: NodeSettings,
     pub(crate) http: HttpConfig,
 }

@@ -209,9 +209,12 @@ impl PipelineFaults for PanicInSnapshot {
 async fn panic_of_maintenance_stops_the_node() {
     let (dir, mut settings) = (tempfile::tempdir().unwrap(), NodeSettings::default());
     settings.pipeline_faults = Some(Arc::new(PanicInSnapshot));
-    let (node, _) = Node::start_with(one_partition(dir.path()), settings)
-        .await
-        .unwrap();
+    let (node, _) = Node::start(crate::NodeConfig {
+        settings,
+        ..one_partition(dir.path())
+    })
+    .await
+    .unwrap();
     assert_eq!(node.failure(), None);
     let failure = tokio::select! {
         () = async { loop { drop(node.backup().await); sleep(SECOND / 10).await; } } => unreachable!(),

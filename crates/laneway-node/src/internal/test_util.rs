@@ -23,7 +23,7 @@ use self::machine::TaskDriver;
 pub use self::machine::{TestClock, simulated};
 use self::network::{Endpoint, Network};
 use crate::internal::reserve_address;
-use crate::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError};
+use crate::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError};
 
 /// The data directory on a simulated disk.
 const DATA_DIR: &str = "/data";
@@ -36,23 +36,23 @@ const DEADLINE: Duration = Duration::from_secs(90);
 static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// Options for a node that needs little disk space.
-pub fn options(dir: &Path) -> NodeOptions {
-    let mut options = NodeOptions::new(dir.to_owned());
+pub fn options(dir: &Path) -> NodeConfig {
+    let mut options = NodeConfig::new(dir.to_owned());
     options.storage.wal_segment_bytes = 1 << 20;
     options.limits.disk_free_bytes_min = 0;
     options
 }
 
 /// [`options`] with one partition.
-pub fn one_partition(dir: &Path) -> NodeOptions {
-    NodeOptions {
+pub fn one_partition(dir: &Path) -> NodeConfig {
+    NodeConfig {
         partitions: 1,
         ..options(dir)
     }
 }
 
 /// [`options`] with frequent checkpoints and a short log, so that a few megabytes reach the backlog files.
-pub fn small(dir: &Path) -> NodeOptions {
+pub fn small(dir: &Path) -> NodeConfig {
     let mut options = options(dir);
     options.storage.checkpoint_ms_max = 200;
     options.storage.wal_segments_max = 3;
@@ -82,7 +82,7 @@ pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
 }
 
 /// A simulated node without peers. `tune` edits its [`options`].
-pub async fn lone_node(tune: impl FnOnce(&mut NodeOptions)) -> Node {
+pub async fn lone_node(tune: impl FnOnce(&mut NodeConfig)) -> Node {
     let (cluster, mut options) = (TestCluster::new(1, |_| ()), options(Path::new(DATA_DIR)));
     tune(&mut options);
     cluster.try_start(0, options).await.expect("the node starts")
@@ -126,23 +126,23 @@ pub struct TestCluster {
     pub clock: Arc<TestClock>,
     network: Arc<Network>,
     stalled: watch::Sender<Vec<usize>>,
-    tune: fn(&mut NodeOptions),
+    tune: fn(&mut NodeConfig),
     _turn: Option<SemaphorePermit<'static>>,
 }
 
 impl TestCluster {
     /// Starts the nodes and waits until they are ready. `tune` edits each node's options.
-    pub async fn start_of(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
+    pub async fn start_of(nodes: usize, tune: fn(&mut NodeConfig)) -> Self {
         Self::new(nodes, tune).start_all().await
     }
 
     /// Like [`Self::start_of`], for a [real](Self::real) cluster.
-    pub async fn start_real(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
+    pub async fn start_real(nodes: usize, tune: fn(&mut NodeConfig)) -> Self {
         Self::real(nodes, tune).await.start_all().await
     }
 
     /// A cluster whose nodes are not started yet.
-    pub fn new(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
+    pub fn new(nodes: usize, tune: fn(&mut NodeConfig)) -> Self {
         let address = |node| (node, format!("127.0.0.1:{node}"));
         Self {
             nodes: vec![None; nodes],
@@ -158,7 +158,7 @@ impl TestCluster {
     }
 
     /// Like [`Self::new`], on real files, sockets and time: for tests of those, and of races between threads.
-    pub async fn real(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
+    pub async fn real(nodes: usize, tune: fn(&mut NodeConfig)) -> Self {
         let address = || reserve_address([127, 0, 0, 1].into()).expect("a port is free");
         Self {
             _turn: TURNS.acquire_many((nodes > 1).into()).await.ok(),
@@ -180,7 +180,7 @@ impl TestCluster {
         self
     }
 
-    pub fn options(&self, at: usize) -> NodeOptions {
+    pub fn options(&self, at: usize) -> NodeConfig {
         let mut options = small(self.dir(at));
         options.node = u16::try_from(at + 1).expect("few nodes");
         options.partitions = 4;
@@ -234,19 +234,18 @@ impl TestCluster {
     }
 
     /// Starts a node with these options, and leaves it to the caller.
-    pub async fn try_start(&self, at: usize, options: NodeOptions) -> Result<Node, StartError> {
-        self.try_start_with(at, options, NodeSettings::default()).await
+    pub async fn try_start(&self, at: usize, options: NodeConfig) -> Result<Node, StartError> {
+        Ok(Box::pin(Node::open(options, self.seams(at))).await?.0)
     }
 
     /// Like [`Self::try_start`], with further settings.
     pub async fn try_start_with(
         &self,
         at: usize,
-        options: NodeOptions,
+        options: NodeConfig,
         settings: NodeSettings,
     ) -> Result<Node, StartError> {
-        let start = Node::start_on_with(options, settings, self.seams(at));
-        Ok(Box::pin(start).await?.0)
+        self.try_start(at, NodeConfig { settings, ..options }).await
     }
 
     pub async fn stop_node(&mut self, at: usize) {

@@ -28,7 +28,7 @@ use crate::api::{
 use crate::internal::test_util::lone_node;
 use crate::node::Node;
 use crate::routing::{RetryDeadline, RouteError, Target, after_another_attempt};
-use crate::{NodeLimits, NodeOptions};
+use crate::{NodeConfig, NodeLimits};
 
 const SOON: Duration = Duration::from_secs(10);
 
@@ -39,7 +39,7 @@ async fn start() -> (Node, TempDir) {
 }
 
 async fn start_in(dir: &TempDir) -> Node {
-    let mut options = NodeOptions::new(dir.path().join("data"));
+    let mut options = NodeConfig::new(dir.path().join("data"));
     options.partitions = 1;
     options.limits.disk_free_bytes_min = 0;
     Node::start(options).await.unwrap().0

@@ -8,7 +8,7 @@ use laneway_core::internal::state::{Action, Key, Kind, Operation};
 use laneway_node::budget::ResponseBudget;
 use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
 use laneway_node::{
-    FetchRead, FetchRequest, Node, NodeOptions, PushReply, PushRequest, Trace, TransactRequest,
+    FetchRead, FetchRequest, Node, NodeConfig, PushReply, PushRequest, Trace, TransactRequest,
 };
 use tokio::time::sleep;
 
@@ -26,7 +26,7 @@ async fn accepts(node: &Node, queue: &str, lane: &str) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn lanes_emptied_by_retention_make_room_and_keep_offsets_and_dedup() {
-    let tune = |options: &mut NodeOptions| (options.partitions, options.limits.lanes_max) = (1, 3);
+    let tune = |options: &mut NodeConfig| (options.partitions, options.limits.lanes_max) = (1, 3);
     let mut cluster = TestCluster::start_of(1, tune).await;
     let node = cluster.node(0).clone();
     push(

@@ -27,4 +27,4 @@ mod waiting;
 
 use test_seed as _;
 
-use laneway_node::{Node, NodeOptions, NodeSettings, PeerNetOptions, StartError, internal};
+use laneway_node::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError, internal};

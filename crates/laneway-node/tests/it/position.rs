@@ -8,7 +8,7 @@ use laneway_core::ids::LaneId;
 use laneway_core::journal::{Position, Record, payload_hash};
 use laneway_core::reply::Reply;
 use laneway_node::{
-    AckRequest, DeadLetterRef, GroupStatus, JournalError, Node, NodeOptions, PushReply, PushRequest,
+    AckRequest, DeadLetterRef, GroupStatus, JournalError, Node, NodeConfig, PushReply, PushRequest,
     RequestId, with_positions,
 };
 use laneway_storage::vfs::{RealVfs, Vfs};
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::support::{SOON, ack, ack_item, item, options, payloads, pop, push, start};
 use crate::test_util::{TestCluster, advance};
 
-fn journaled(options: &mut NodeOptions) {
+fn journaled(options: &mut NodeConfig) {
     options.storage.debug_journal_bytes_max = 64 * 1024 * 1024;
 }
 

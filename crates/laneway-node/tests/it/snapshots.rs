@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
-use laneway_node::{AckOutcome, ClusterChange, GroupDigest, Node, NodeOptions, PushReply, PushRequest};
+use laneway_node::{AckOutcome, ClusterChange, GroupDigest, Node, NodeConfig, PushReply, PushRequest};
 use tokio::time::{Duration, Instant};
 
 use crate::support::{ack, ack_item, item, payloads, pop, push};
@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const LANES: usize = 12;
 
 /// Little log, so that little is much too much for it.
-fn little_log(options: &mut NodeOptions) {
+fn little_log(options: &mut NodeConfig) {
     options.storage.wal_segment_bytes = 128 * 1024;
     options.storage.wal_segments_max = 4;
     options.storage.checkpoint_ms_max = 200;

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use bytes::Bytes;
 use laneway_core::command::Command;
 use laneway_core::ids::PartitionId;
-use laneway_node::NodeOptions;
+use laneway_node::NodeConfig;
 use laneway_storage::codec;
 use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::{Wal, WalOptions};
@@ -16,13 +16,13 @@ pub(crate) struct StoppedLog(Wal);
 pub(crate) struct Mark(pub(crate) PartitionId, pub(crate) u64, Option<Bytes>);
 
 /// A checkpoint would keep what is cut off the log.
-pub(crate) fn without_checkpoints(options: &mut NodeOptions) {
+pub(crate) fn without_checkpoints(options: &mut NodeConfig) {
     options.storage.checkpoint_ms_max = 3_600_000;
     options.storage.wal_segments_max = 64;
 }
 
 impl StoppedLog {
-    pub(crate) fn open(vfs: Arc<dyn Vfs>, options: &NodeOptions) -> Self {
+    pub(crate) fn open(vfs: Arc<dyn Vfs>, options: &NodeConfig) -> Self {
         let wal_options = WalOptions {
             segment_bytes: options.storage.wal_segment_bytes,
             segments_max: options.storage.wal_segments_max,

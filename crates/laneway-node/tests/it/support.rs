@@ -10,7 +10,7 @@ use laneway_core::command::AckStatus;
 use laneway_core::ids::{LaneId, LeaseId};
 use laneway_core::settings::GroupStart;
 use laneway_node::{
-    AckItem, AckReply, AckRequest, ConfigureRequest, Node, NodeOptions, PopLanes, PopReply, PopRequest,
+    AckItem, AckReply, AckRequest, ConfigureRequest, Node, NodeConfig, PopLanes, PopReply, PopRequest,
     PopSource, PushItem, PushReply, PushRequest, QUEUE_MODE_GROUP, StartError,
 };
 use laneway_storage::vfs::Vfs;
@@ -18,19 +18,19 @@ use laneway_storage::vfs::Vfs;
 use crate::test_util::{self, advance};
 
 /// For nodes in real time: a request outlasts a stall of the machine, and a real cluster's long election.
-pub(crate) fn long_leader_wait(options: &mut NodeOptions) {
+pub(crate) fn long_leader_wait(options: &mut NodeConfig) {
     options.limits.leader_wait_ms = 15_000;
 }
 
 /// [`test_util::options`] with a [`long_leader_wait`].
-pub(crate) fn options(dir: &Path) -> NodeOptions {
+pub(crate) fn options(dir: &Path) -> NodeConfig {
     let mut options = test_util::options(dir);
     long_leader_wait(&mut options);
     options
 }
 
 /// [`test_util::small`] with a [`long_leader_wait`].
-pub(crate) fn small(dir: &Path) -> NodeOptions {
+pub(crate) fn small(dir: &Path) -> NodeConfig {
     let mut options = test_util::small(dir);
     long_leader_wait(&mut options);
     options
@@ -165,7 +165,7 @@ pub(crate) fn files(vfs: &dyn Vfs, dir: &Path, ending: &str) -> Vec<PathBuf> {
 }
 
 /// Fills a new data directory as [`fill_backlog`] does and stops; gives the options that it was filled with.
-pub(crate) async fn filled(dir: &Path) -> NodeOptions {
+pub(crate) async fn filled(dir: &Path) -> NodeConfig {
     let small = small(dir);
     let (node, _) = Node::start(small.clone()).await.expect("the node starts");
     fill_backlog(&node).await;
@@ -174,7 +174,7 @@ pub(crate) async fn filled(dir: &Path) -> NodeOptions {
 }
 
 /// Takes files away, sees the start refused, and puts them back.
-pub(crate) async fn refusal_without(files: &[PathBuf], options: &NodeOptions) -> StartError {
+pub(crate) async fn refusal_without(files: &[PathBuf], options: &NodeConfig) -> StartError {
     for file in files {
         std::fs::rename(file, file.with_extension("away")).expect("the file moves");
     }

@@ -18,7 +18,7 @@ use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
 use laneway_node::internal::Avoid;
 use laneway_node::{
-    AckOutcome, ClusterChange, ClusterGroup, Node, NodeOptions, PopLanes, PushReply, PushRequest,
+    AckOutcome, ClusterChange, ClusterGroup, Node, NodeConfig, PopLanes, PushReply, PushRequest,
 };
 use laneway_storage::vfs::Vfs;
 use tokio::time::{Instant, sleep};
@@ -32,7 +32,7 @@ impl TestCluster {
     }
 
     /// Three nodes, whose options `tune` edits.
-    pub(crate) async fn start_with(tune: fn(&mut NodeOptions)) -> Self {
+    pub(crate) async fn start_with(tune: fn(&mut NodeConfig)) -> Self {
         Self::start_of(3, tune).await
     }
 }
@@ -111,7 +111,7 @@ async fn member_of_several_does_not_start_as_a_cluster_of_its_own() {
     for at in 0..3 {
         cluster.stop_node(at).await;
     }
-    let alone = NodeOptions {
+    let alone = NodeConfig {
         peers: None,
         ..cluster.options(0)
     };

@@ -162,7 +162,7 @@ mod tests {
             fingerprint(&raw)
         };
         let node = |raw: &mut RawClusterFile| {
-            raw.nodes.push(super::super::RawClusterNode {
+            raw.nodes.push(crate::config::raw::RawClusterNode {
                 node: 1,
                 peer: "a:1".to_owned(),
             });

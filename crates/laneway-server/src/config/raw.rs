@@ -9,6 +9,8 @@ mod http;
 mod node;
 mod services;
 
+#[cfg(test)]
+pub(crate) use cluster::RawClusterNode;
 pub(crate) use cluster::{RawClusterFile, RawClusterLimits, RawRaft};
 pub(crate) use http::{RawGroupStart, RawHttpSettings};
 pub(crate) use node::{RawLimitSettings, RawNodeFile, RawStorage};

@@ -14,7 +14,7 @@ use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_core::ids::PartitionId;
 use laneway_node::memory::MemoryKind;
 use laneway_node::{
-    FeatureLevel, Node, NodeOptions, NodeSettings, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal,
+    FeatureLevel, Node, NodeConfig, NodeSettings, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal,
 };
 use laneway_storage::rows::{RowStore, VfsRowStore};
 use laneway_storage::vfs::SimVfs;
@@ -223,7 +223,15 @@ impl Machine {
     pub(super) async fn run(self: Rc<Self>) -> turmoil::Result {
         self.steps.runs_here(self.node, &self.vfs);
         *self.process.borrow_mut() = Process::Starting;
-        match Box::pin(Node::start_on_with(self.options(), self.settings(), self.seams())).await {
+        match Box::pin(Node::open(
+            NodeConfig {
+                settings: self.settings(),
+                ..self.options()
+            },
+            self.seams(),
+        ))
+        .await
+        {
             Ok((node, recovered)) => {
                 tracing::info!(?recovered, "node is up");
                 let memory = node.memory();
@@ -255,8 +263,8 @@ impl Machine {
         std::future::pending().await
     }
 
-    pub(super) fn options(&self) -> NodeOptions {
-        let mut options = NodeOptions::new(DATA_DIR.into());
+    pub(super) fn options(&self) -> NodeConfig {
+        let mut options = NodeConfig::new(DATA_DIR.into());
         let address = |node: u16| (node, format!("{}:{PEER_PORT}", host_name(node)));
         let mut addresses: BTreeMap<u16, String> = (1..=self.nodes).map(address).collect();
         addresses.insert(self.node, self.address());

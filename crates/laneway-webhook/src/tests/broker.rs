@@ -7,7 +7,7 @@ use laneway_node::internal::test_util;
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, QueueRef, QueueType, ResourceId,
 };
-use laneway_node::{Node, NodeOptions, NodeSettings};
+use laneway_node::{Node, NodeConfig, NodeSettings};
 
 use super::receiver::Receiver;
 use super::{allow_loopback, eventually};
@@ -21,7 +21,7 @@ pub(super) struct Broker {
     dispatcher: Dispatcher,
 }
 
-pub(super) fn options(dir: &Path) -> NodeOptions {
+pub(super) fn options(dir: &Path) -> NodeConfig {
     let mut options = test_util::options(&dir.join("data"));
     options.partitions = 2;
     options
@@ -53,8 +53,11 @@ impl Broker {
         Self::start_with(options(dir), 1).await
     }
 
-    pub(super) async fn start_with(options: NodeOptions, master_key: u8) -> Self {
-        let start = Node::start_with(options, settings(master_key));
+    pub(super) async fn start_with(options: NodeConfig, master_key: u8) -> Self {
+        let start = Node::start(NodeConfig {
+            settings: settings(master_key),
+            ..options
+        });
         Self::on(Box::pin(start).await.unwrap().0)
     }
 

@@ -76,7 +76,10 @@ async fn secret_is_stored_encrypted_and_a_wrong_master_key_costs_no_attempt() {
     // The key that sealed the secret is enough as an old key.
     let mut rotated = settings(2);
     rotated.old_master_keys.extend(settings(1).master_key);
-    let start = laneway_node::Node::start_with(options(dir.path()), rotated);
+    let start = laneway_node::Node::start(laneway_node::NodeConfig {
+        settings: rotated,
+        ..options(dir.path())
+    });
     let broker = Broker::on(Box::pin(start).await.unwrap().0);
     let request = receiver.next().await;
     assert_eq!(request.receive_count(), 1);

@@ -3,7 +3,7 @@
 use futures_util::{StreamExt, stream};
 use laneway_node::internal::test_util::{advance, eventually};
 use laneway_node::memory::MemoryKind;
-use laneway_node::{Node, NodeOptions, NodeSettings};
+use laneway_node::{Node, NodeConfig, NodeSettings};
 use serde_json::{Value, json};
 
 use super::client::Sns;
@@ -11,7 +11,7 @@ use crate::broker::{Broker, Setup};
 use crate::client::Answer;
 
 /// One partition, which may POST to loopback.
-pub(super) async fn start(set: impl FnOnce(&mut NodeOptions, &mut NodeSettings)) -> (Broker, Node) {
+pub(super) async fn start(set: impl FnOnce(&mut NodeConfig, &mut NodeSettings)) -> (Broker, Node) {
     let set = |it: &mut Setup| {
         it.node.partitions = 1;
         it.http.webhook_addresses.allow("127.0.0.1").unwrap();

@@ -75,7 +75,7 @@ async fn push_retried_after_an_unknown_outcome_is_stored_once() {
 #[tokio::test]
 async fn abandoned_participant_follows_the_coordinators_commit() {
     let dir = tempfile::tempdir().unwrap();
-    let mut options = NodeOptions::new(dir.path().join("data"));
+    let mut options = NodeConfig::new(dir.path().join("data"));
     options.partitions = 2;
     options.limits.disk_free_bytes_min = 0;
     let node = Node::start(options).await.unwrap().0;

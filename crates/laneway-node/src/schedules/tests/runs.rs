@@ -54,7 +54,7 @@ impl Fixture {
     async fn start_in(disk: SimVfs, clock: Arc<HandClock>) -> Self {
         let (mut options, mut seams) = (options("/data".as_ref()), simulated(&disk, clock.started));
         (options.partitions, seams.clock) = (4, clock.clone());
-        let (node, _) = Node::start_on(options, seams).await.unwrap();
+        let (node, _) = Node::open(options, seams).await.unwrap();
         Self { node, clock, disk }
     }
 

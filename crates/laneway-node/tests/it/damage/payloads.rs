@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
 use laneway_node::internal::state::{Fetch, StateOp, StateRequest, StateResult};
-use laneway_node::{ClusterChange, Node, NodeOptions, StartError, TransactRequest};
+use laneway_node::{ClusterChange, Node, NodeConfig, StartError, TransactRequest};
 use laneway_storage::vfs::RealVfs;
 
 use crate::support::{files, item, pop_request, refusal_without, small};
@@ -57,7 +57,7 @@ async fn fill(node: &Node, watched: &Node, nth: impl Fn(usize) -> StateOp) {
     eventually(async || (watched.status().await.storage.backlog_bytes > 0).then_some(())).await;
 }
 
-fn backlog_files(options: &NodeOptions) -> Vec<PathBuf> {
+fn backlog_files(options: &NodeConfig) -> Vec<PathBuf> {
     let partitions = fs::read_dir(options.data_dir.join("partitions")).unwrap();
     let dirs = partitions.map(|entry| entry.unwrap().path());
     dirs.flat_map(|dir| files(&RealVfs, &dir, ".backlog")).collect()

@@ -141,7 +141,7 @@ async fn check_slow_dispatch(cluster: TestCluster) {
 }
 
 /// Slow links must cause no election. A dispatch over them takes longer than the wait for a leader.
-fn for_slow_links(options: &mut laneway_node::NodeOptions) {
+fn for_slow_links(options: &mut laneway_node::NodeConfig) {
     options.raft.election_ms_min = 3_000;
     options.raft.election_ms_max = 3_600;
     options.limits.leader_wait_ms = 2_000;

@@ -72,7 +72,10 @@ async fn redrive_ends_after_its_sources_went_back_in_time() {
         log.go_back(log.find(partition, is_hold));
     }
     drop(log);
-    Recovery::inspect(&options).unwrap().commit().unwrap();
+    Recovery::inspect_on(laneway_replica::seams::Seams::machine().vfs, &options)
+        .unwrap()
+        .commit()
+        .unwrap();
 
     let (node, _) = Node::start(options).await.unwrap();
     let (dlq, other) = (dlq.via(&node), other.via(&node));

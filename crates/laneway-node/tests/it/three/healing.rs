@@ -154,7 +154,7 @@ async fn restored_on(nodes: &[u16]) -> TestCluster {
         restore_on(
             cluster.vfs(at(*node)),
             &bytes[..],
-            &cluster.options(at(*node)).into(),
+            &cluster.options(at(*node)),
             || Ok(()),
         )
         .unwrap();

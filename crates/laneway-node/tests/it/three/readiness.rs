@@ -6,7 +6,7 @@ use super::placement::push_to_lane;
 use super::*;
 use crate::test_util::until;
 
-fn default_timeouts(options: &mut NodeOptions) {
+fn default_timeouts(options: &mut NodeConfig) {
     options.raft.election_ms_min = laneway_raft::ELECTION_MS_MIN;
     options.raft.election_ms_max = laneway_raft::ELECTION_MS_MAX;
 }

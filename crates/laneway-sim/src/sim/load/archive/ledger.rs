@@ -122,14 +122,14 @@ impl Ledger {
         let mut options = machine.options();
         options.peers = None;
         let target = Target {
-            config: options.clone().into(),
+            config: options.clone(),
             seams: machine.seams(),
             if_authenticated: None,
         };
         let failed = |error: &dyn std::fmt::Display| format!("the restore of {at:?} failed: {error}");
         let restored = Box::pin(laneway_archive::restore::restore(chain, target, at)).await;
         restored.map_err(|error| failed(&error))?;
-        let started = Node::start_on(options, machine.seams()).await;
+        let started = Node::open(options, machine.seams()).await;
         let (node, _) = started.map_err(|error| failed(&error))?;
         let compare = async || self.compare(&read(&node).await?, before - before / DRIFT_DIVISOR);
         let compared = until("a whole restore", SETTLE_MAX, compare).await;

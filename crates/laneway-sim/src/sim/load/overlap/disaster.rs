@@ -102,7 +102,7 @@ impl Overlap {
             restore_on(
                 Arc::new(machine.vfs.clone()),
                 &backup[..],
-                &machine.options().into(),
+                &machine.options(),
                 || Ok(()),
             )
             .map_err(|error| format!("the restore failed: {error}"))?;
@@ -118,9 +118,7 @@ impl Overlap {
         // The victim's files may be damaged.
         for survivor in machines.iter().filter(|machine| machine.node != self.victim) {
             let (node, options) = (survivor.node, survivor.options());
-            match Recovery::inspect_on(Arc::new(survivor.vfs.clone()), &options.into())
-                .and_then(Recovery::commit)
-            {
+            match Recovery::inspect_on(Arc::new(survivor.vfs.clone()), &options).and_then(Recovery::commit) {
                 Ok(()) => tracing::info!(node, "a node was recovered"),
                 Err(OfflineError::Rejected(_)) => continue,
                 Err(error) => return Err(format!("the recovery of node {node} failed: {error}")),

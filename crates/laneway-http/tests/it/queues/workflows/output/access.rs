@@ -206,7 +206,7 @@ async fn retry_with_an_idempotency_key_spans_the_end_of_an_upgrade() {
     let set = |it: &mut crate::broker::Setup| it.http.auth = Auth::new(SECRET, &TokenRules::default());
     let old = Broker::custom(|it| {
         set(it);
-        it.settings.feature_level_max = FeatureLevel::RELEASE_0_9;
+        it.settings.feature_level_max = FeatureLevel::FLOOR;
     })
     .await;
     let headers = &(jwt("ada", "operator", 3_600) + "idempotency-key: k\r\n");

@@ -129,7 +129,7 @@ async fn restored(source: &Node) -> TestCluster {
         bytes.extend_from_slice(&chunk.unwrap());
     }
     let cluster = TestCluster::new(1, |options| options.partitions = 1);
-    restore_on(cluster.vfs(0), &bytes[..], &cluster.options(0).into(), || Ok(())).unwrap();
+    restore_on(cluster.vfs(0), &bytes[..], &cluster.options(0), || Ok(())).unwrap();
     cluster.start_all().await
 }
 
