@@ -10,7 +10,7 @@ use laneway_replica::partition::{PushAsk, PushAskItem};
 use laneway_storage::codec::push_frame;
 
 use super::*;
-use crate::NodeOptions;
+use crate::NodeConfig;
 use crate::api::{ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
 use crate::internal::test_util::TestCluster;
 use crate::lanes::pop::{Claim, Delivered};
@@ -146,7 +146,7 @@ fn cut_lengthened_or_flipped_messages_are_refused_or_harmless() {
 async fn unknown_and_retired_verbs_are_refused() {
     assert!(matches!(open_request(Bytes::new()), Err(WireError::Short)));
     let dir = tempfile::tempdir().unwrap();
-    let (node, _) = crate::Node::start(NodeOptions::new(dir.path().into()))
+    let (node, _) = crate::Node::start(NodeConfig::new(dir.path().into()))
         .await
         .unwrap();
     for &verb in [0, ESCAPE].iter().chain(RETIRED) {
@@ -165,8 +165,11 @@ async fn unknown_and_retired_verbs_are_refused() {
 async fn start_at_floor(dir: &tempfile::TempDir) -> crate::Node {
     let mut settings = crate::NodeSettings::default();
     settings.feature_level_max = FeatureLevel::FLOOR;
-    let options = NodeOptions::new(dir.path().into());
-    crate::Node::start_with(options, settings).await.unwrap().0
+    let options = NodeConfig::new(dir.path().into());
+    crate::Node::start(NodeConfig { settings, ..options })
+        .await
+        .unwrap()
+        .0
 }
 
 #[cfg(debug_assertions)]
