@@ -1,6 +1,5 @@
 //! Lane queues with a long history: pages of their lanes, and the advice to set a retention.
 
-use laneway_node::FeatureLevel;
 use laneway_node::internal::test_util::{TestCluster, eventually};
 use serde_json::json;
 
@@ -41,14 +40,6 @@ async fn pages_list_each_lane_once_with_the_totals_of_all() {
         broker.get(&format!("{QUEUE}?{query}")).await.expect(400);
     }
     broker.get(&format!("{QUEUE}-not?laneLimit=0")).await.expect(404);
-}
-
-#[tokio::test(start_paused = true)]
-async fn before_the_upgrade_is_finalized_one_page_has_all_lanes() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_5).await;
-    push_to_lanes(&broker, 3).await;
-    let page = broker.get(&format!("{QUEUE}?laneLimit=1")).await.json();
-    assert_eq!(page, broker.get(QUEUE).await.json());
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,9 +2,9 @@
 
 mod quota;
 
+use laneway_node::EncryptionKey;
 use laneway_node::access::{KeySpec, Principal};
 use laneway_node::internal::test_util::eventually;
-use laneway_node::{EncryptionKey, FeatureLevel};
 use serde_json::{Value, json};
 
 use crate::broker::Broker;
@@ -283,14 +283,6 @@ async fn put_keeps_a_pause_unless_it_names_it() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn schedules_need_feature_level_3() {
-    let broker = with_queues(Broker::start_at(FeatureLevel::SCALE_OUT).await).await;
-    let error = call(&broker, 409, "PUT /v1/schedules/a", spec(json!({}))).await;
-    assert!(error.to_string().contains("feature level 3"), "{error}");
-    assert_eq!(broker.get("/v1/schedules").await.json()["schedules"], json!([]));
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_for_an_encrypted_queue_is_encrypted_and_follows_a_new_key() {
     const SECRET: &str = "the moon is made of cheese";
@@ -394,44 +386,4 @@ async fn permissions_projects_and_patterns_apply() {
             .collect();
         assert_eq!(rows.join(" ").replace('"', ""), expected);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_old_rust_client_reads_a_scheduled_job_and_writes_it_back_whole() {
-    const OLD: &str = "laneway-require-complete: 1\r\n";
-    let broker = with_queues(Broker::start().await).await;
-    let put = |status, message: &Value| {
-        call(
-            &broker,
-            status,
-            "PUT /v1/schedules/s",
-            spec(json!({"message": message})),
-        )
-    };
-    let read = async |headers: &str| {
-        let page = call_with(&broker, headers, "GET /v1/schedules", &Value::Null).await;
-        page.expect(200).json()["schedules"][0]["message"].take()
-    };
-    let job = json!({"body": "b", "attributes": {"job": "j"}, "keep": 60, "maxAttempts": 2, "backoff": {"delay": 3}});
-    let whole = put(201, &job).await["message"].take();
-    assert_eq!(whole["keep"], 60);
-    assert_eq!(
-        read(&format!("{OLD}user-agent: laneway-rust/0.5.0\r\n")).await,
-        whole
-    );
-
-    let mut packed = read(OLD).await;
-    assert_eq!(packed, json!({"body": "b", "attributes": packed["attributes"]}));
-    put(200, &json!({"body": "b"})).await;
-    assert_eq!(read(OLD).await, json!({"body": "b"}));
-    assert_eq!(put(200, &packed).await["message"], packed);
-
-    packed["keep"] = json!(5);
-    put(400, &packed).await;
-    put(
-        400,
-        &json!({"body": "b", "attributes": {"laneway.jobOptions": "{}"}}),
-    )
-    .await;
-    assert_eq!(read("").await, whole);
 }

@@ -60,16 +60,12 @@ async fn start_node(links: &Arc<Links>, node: u16) -> (Replica, Peers, Wal) {
 impl Cluster {
     /// Three voters, led by node 1.
     async fn start(one_way: Duration) -> Self {
-        Self::start_at(FeatureLevel::LATEST, one_way).await
-    }
-
-    async fn start_at(level: FeatureLevel, one_way: Duration) -> Self {
         let links = Arc::new(Links::default());
         links.set_delay(move |_, _, _| one_way);
         let mut nodes = BTreeMap::new();
         for node in 1..=3 {
             nodes.insert(node, start_node(&links, node).await);
-            nodes[&node].1.require_level(level);
+            nodes[&node].1.require_level(FeatureLevel::LATEST);
         }
         let cluster = Self { links, nodes };
         sleep(ms(2_000)).await;

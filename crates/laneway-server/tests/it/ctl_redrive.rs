@@ -1,9 +1,9 @@
 //! `laneway ctl queues redrive` never drops a message unasked.
 
-use laneway_http::HttpOptions;
+use laneway_http::{HttpConfig, Listener, serve_gateway};
 use laneway_node::internal::test_util::one_partition;
 use laneway_node::messages::{DEFAULT_PROJECT, NewQueue, QueuePatch};
-use laneway_node::{FeatureLevel, Node, NodeSettings};
+use laneway_node::{Node, NodeConfig, NodeSettings};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
@@ -17,13 +17,12 @@ fn ctl(url: &str, line: &str) -> (i32, String) {
 }
 
 /// Runs each line with one dead letter in `dead`, which is too old for the queue `brief`.
-async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
+async fn check(lines: &[(&str, i32, &str)]) {
     let dir = temp_dir();
     let (options, mut settings) = (one_partition(dir.path()), NodeSettings::default());
-    settings.feature_level_max = level;
     settings.attribute_prefix = "acme-".to_owned();
     // Only a node in this process can have a retention below a minute.
-    let (node, _) = Node::start_with(options, settings).await.unwrap();
+    let (node, _) = Node::start(NodeConfig { settings, ..options }).await.unwrap();
     let brief = NewQueue {
         project: DEFAULT_PROJECT.into(),
         name: "brief".into(),
@@ -39,10 +38,10 @@ async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
         .unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = &format!("http://{}", listener.local_addr().unwrap());
-    let served = tokio::spawn(laneway_http::serve(
-        listener,
+    let served = tokio::spawn(serve_gateway(
+        Listener::Tcp(listener),
         node.clone(),
-        HttpOptions::default(),
+        HttpConfig::default(),
         std::future::pending(),
     ));
     for line in [
@@ -57,7 +56,7 @@ async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
     ctl(url, &format!("nack jobs {receipt} --error boom"));
     eventually(|| ctl(url, "peek dead").1.contains("boom").then_some(()));
     for (flags, code, expected) in lines {
-        let (found, text) = ctl(url, format!("redrive start dead {to}{flags}").trim_end());
+        let (found, text) = ctl(url, format!("redrive start dead --to brief {flags}").trim_end());
         assert!(
             found == *code && text.contains(expected),
             "{flags}: {found} {text}"
@@ -86,14 +85,5 @@ async fn expired_dead_letters_stay_unless_the_user_chooses() {
         ("--on-expired renew --dry-run", 0, "would move 1 "),
         ("--on-expired DROP", 0, "0 moved, 0 skipped, 1 expired"),
     ];
-    check(FeatureLevel::LATEST, "--to brief ", &lines).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_that_can_only_drop_needs_consent() {
-    let lines = [
-        ("", 1, "needs feature level 3"),
-        ("--on-expired drop", 0, "0 moved, 0 skipped, 1 expired"),
-    ];
-    check(FeatureLevel::SCALE_OUT, "--to brief ", &lines).await;
+    check(&lines).await;
 }

@@ -124,20 +124,6 @@ async fn lane_in_backoff_is_stuck_until_its_group_moves_on() {
 }
 
 #[tokio::test]
-async fn figures_are_unknown_and_not_zero_until_the_upgrade_is_finalized() {
-    let dir = temp_dir();
-    let (_broker, http) = start(dir.path(), "feature_level_max = 2").await;
-    fail_one_lane(&http).await;
-    let overview = http.expect(200, "GET /v1/overview").await;
-    assert_eq!(
-        (&overview["backlog"], &overview["stuckLanes"]),
-        (&json!(2), &Value::Null)
-    );
-    assert_eq!(metric(&http, "laneway_group_lag_messages").await, Some(3));
-    assert_eq!(metric(&http, "laneway_group_stuck_lanes").await, None);
-}
-
-#[tokio::test]
 async fn blocked_fifo_group_is_stuck_and_a_dead_letter_queue_is_marked() {
     let dir = temp_dir();
     let (_broker, http) = start(dir.path(), "").await;

@@ -189,22 +189,6 @@ async fn tokens_reach_the_receiver_and_no_reader() {
 }
 
 #[tokio::test]
-async fn headers_wait_for_the_feature_level() {
-    let cluster = start(1, "feature_level_max = 2", Broker::node_in_process).await;
-    let url = Receiver::start().url();
-    let spec = json!({"url": url, "headers": {"a": "b"}});
-    cluster.admins[0]
-        .expect(409, &format!("POST /v1/queues/q/subscriptions {spec}"))
-        .await;
-    let path = cluster.add_webhook(json!({"url": url, "secret": "s"})).await;
-    let details = cluster.admins[0].expect(200, &format!("GET {path}")).await;
-    assert_eq!(
-        (&details["signed"], &details["state"]),
-        (&json!(true), &json!("untried"))
-    );
-}
-
-#[tokio::test]
 async fn silent_receiver_stays_within_its_files_and_the_shared_budget() {
     let limited: StartNode = |dir, _| {
         let mut shell = Command::new("sh");

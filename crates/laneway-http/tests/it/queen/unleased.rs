@@ -1,9 +1,8 @@
 //! Failures that name no lease, in a lane that has none.
 
-use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
-use super::{start, start_at};
+use super::start;
 use crate::broker::{Broker, messages, payloads};
 
 /// Three pending messages in a lane that queue mode has read before. Returns the lane's id.
@@ -68,15 +67,4 @@ async fn other_failures_are_rejected_and_settle_nothing() {
     // Under someone's lease, the same transaction applies to that batch.
     let result = broker.post("/api/v1/transaction", &operations).await.json();
     assert_eq!(result["results"][0]["dlq"], true, "{result}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn before_the_upgrade_is_finalized_it_is_rejected() {
-    let (broker, _) = start_at(FeatureLevel(2)).await;
-    let lane = pending(&broker).await;
-    let result = &ack(&broker, &lane, &[("t0", "dlq")]).await[0];
-    assert!(result["error"].as_str().unwrap().contains("finalize"), "{result}");
-    assert_eq!(payloads(&broker.pop("q", "").await), [0, 1, 2]);
-    let listed = broker.get("/api/v1/dlq?partition=p").await.expect(200);
-    assert!(listed.header("laneway-warning").unwrap().contains("ignored"));
 }

@@ -1,6 +1,6 @@
 //! What a message and its dead letter keep of their failures.
 
-use laneway_node::{EncryptionKey, FeatureLevel};
+use laneway_node::EncryptionKey;
 use serde_json::{Value, json};
 
 use super::{call, column, create, receive, send, settle};
@@ -131,17 +131,4 @@ async fn encrypted_queues_store_no_stack_in_the_clear() {
         assert_eq!(letter(&broker, target).await["failures"][0]["stack"], STACK);
     }
     assert!(broker.holds(b"KeyError") && !broker.holds(STACK.as_bytes()));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_level_four_details_are_accepted_and_not_stored() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_3).await;
-    one_job(&broker, 1, false).await;
-    fail_job(&broker, "nack", "boom", "at f").await;
-    let letter = letter(&broker, MESSAGE_LETTERS).await;
-    assert_eq!(
-        [&letter["error"], &letter["failures"]],
-        [&json!("boom"), &Value::Null]
-    );
-    assert!(!broker.holds(b"KeyError") && !broker.holds(b"\0failures"));
 }

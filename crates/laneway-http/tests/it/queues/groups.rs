@@ -1,6 +1,5 @@
 //! Listing, pausing, limiting and purging the groups of a standard queue.
 
-use laneway_node::FeatureLevel;
 use laneway_node::internal::UNTIL_RESUMED;
 use laneway_node::messages::{QueuePatch, QueueRef};
 
@@ -168,12 +167,5 @@ async fn refusals_say_what_is_wrong() {
     let refused = call(broker, "POST /q/groups/pause", named.clone()).await;
     assert!(refused.expect(400).body.contains("at most 1000 pauses"));
     act(broker, "resume", json!({"groupId": "0"})).await;
-    act(broker, "pause", named.clone()).await;
-
-    let old = &Broker::start_at(FeatureLevel::RELEASE_0_7).await;
-    create(old, json!({"name": "q", "fairGroups": true})).await;
-    for verb in ["pause", "resume", "limit", "purge"] {
-        let response = call(old, &format!("POST /q/groups/{verb}"), named.clone()).await;
-        assert!(response.expect(400).body.contains("level"));
-    }
+    act(broker, "pause", named).await;
 }

@@ -1,8 +1,8 @@
 //! Job controls: sending later, unique messages, expiry, priorities, limits and encryption.
 
 use futures_util::future::join_all;
+use laneway_node::EncryptionKey;
 use laneway_node::internal::test_util::eventually;
-use laneway_node::{EncryptionKey, FeatureLevel};
 use tokio::time::Instant;
 
 use super::*;
@@ -365,33 +365,6 @@ async fn bad_input_names_its_field_and_changes_nothing() {
     );
 }
 
-#[tokio::test(start_paused = true)]
-async fn until_an_upgrade_is_finalized_only_a_short_delay_works() {
-    let broker = &Broker::start_at(FeatureLevel::SCALE_OUT).await;
-    create(broker, json!({"name": "q"})).await;
-    let sent = send(
-        broker,
-        "q",
-        json!([{"body": "a", "delay": 900}, {"body": "b", "delay": 901}]),
-    )
-    .await;
-    assert_eq!(column(&sent, "/error/code"), json!([null, "invalid_request"]));
-    call(
-        broker,
-        "POST /q/messages",
-        json!({"messages": [{"body": "a", "priority": 1}]}),
-    )
-    .await
-    .expect(400);
-    call(broker, "PATCH /q", json!({"limits": {"maxInFlight": 1}}))
-        .await
-        .expect(409);
-    call(broker, &path("DELETE", &sent[0]), json!({}))
-        .await
-        .expect(409);
-    assert_eq!(column(&peek(broker, "q").await, "/state"), json!(["delayed"]));
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn encrypted_body_stays_off_the_disk_and_a_missing_key_costs_no_attempt() {
     const SECRET: &str = "the moon is made of cheese";
@@ -460,27 +433,4 @@ async fn burst_bounds_what_a_rate_delivers_at_once() {
         patch(rate.clone()).await.expect(200).json()["limits"]["rate"],
         rate
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn burst_below_level_4_is_rejected_with_the_text_that_the_libraries_know() {
-    let broker = &Broker::start_at(FeatureLevel::RELEASE_0_3).await;
-    let plain = json!({"rate": {"count": 2, "per": 1}});
-    create(broker, json!({"name": "q", "limits": plain})).await;
-    let rate = json!({"count": 2, "per": 1, "burst": 0});
-    let lanes = r#"{"queue": "lanes", "options": {}}"#;
-    broker
-        .request("POST", "/api/v1/configure", lanes)
-        .await
-        .expect(200);
-    let group = "/api/v1/consumer-groups/g/queues/lanes/rate";
-    for response in [
-        call(broker, "PATCH /q", json!({"limits": {"rate": rate}})).await,
-        call(broker, "PATCH /q", json!({"limits": {"perKey": {"rate": rate}}})).await,
-        broker.request("PUT", group, &rate.to_string()).await,
-    ] {
-        let error = response.expect(409).json().to_string();
-        assert!(error.contains("burst needs feature level 4"), "{error}");
-    }
-    assert_eq!(get(broker, "/q").await["limits"], plain);
 }

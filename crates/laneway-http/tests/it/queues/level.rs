@@ -48,6 +48,17 @@ async fn send_job(broker: &Broker) -> Answer {
     call(broker, "POST /q/messages", json!({"messages": [job]})).await
 }
 
+/// From level 10, a job with this id is a duplicate in every other group too.
+async fn send_with_id(broker: &Broker, number: u8, group: &str) -> Answer {
+    let id = format!("00000000-0000-4000-8000-{number:012}");
+    let job = json!({"body": "b", "groupId": group, "keep": "1h", "jobId": id});
+    call(broker, "POST /q/messages", json!({"messages": [job]})).await
+}
+
+fn is_duplicate(sent: Answer) -> bool {
+    sent.expect(201).json()["messages"][0]["duplicate"] == true
+}
+
 /// The tenant in the record of a job that was just sent.
 async fn tenant_of(broker: &Broker, sent: Answer) -> Value {
     let id = sent.expect(201).json()["messages"][0]["jobId"].take();
@@ -66,7 +77,7 @@ async fn replace_disk(cluster: &mut TestCluster) -> Broker {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_with_an_empty_catalog_does_not_report_level_1() {
+async fn node_with_an_empty_catalog_does_not_report_a_lower_level() {
     let mut cluster = cluster_at(FeatureLevel::LATEST).await;
     let broker = replace_disk(&mut cluster).await;
     let health = broker.get("/health").await.expect(503);
@@ -118,16 +129,13 @@ async fn first_job_through_a_node_with_an_empty_catalog_has_its_tenant() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_knows_its_level_serves_without_the_catalog() {
-    let cluster = cluster_at(FeatureLevel::RELEASE_0_7).await;
+    let cluster = cluster_at(FeatureLevel::FLOOR).await;
     let broker = Broker::serve(cluster.node(2)).await;
-    send_job(&broker).await.expect(201);
+    send_with_id(&broker, 1, "acme").await.expect(201);
     cluster.cut(&[[0, 2], [2, 0]]);
     let started = tokio::time::Instant::now();
-    assert_eq!(tenant_of(&broker, send_job(&broker).await).await, Value::Null);
-    assert_eq!(
-        cluster.node(2).has_level(FeatureLevel::RELEASE_0_8).await,
-        Ok(false)
-    );
+    assert!(!is_duplicate(send_with_id(&broker, 2, "acme").await));
+    assert_eq!(cluster.node(2).has_level(FeatureLevel::LATEST).await, Ok(false));
     assert!(
         started.elapsed() < Duration::from_millis(500),
         "it waited for the catalog"
@@ -135,10 +143,10 @@ async fn node_that_knows_its_level_serves_without_the_catalog() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_that_misses_a_finalize_writes_no_job_without_its_tenant() {
-    let cluster = cluster_at(FeatureLevel::RELEASE_0_7).await;
+async fn node_that_misses_a_finalize_accepts_no_job_id_unchecked() {
+    let cluster = cluster_at(FeatureLevel::FLOOR).await;
     let broker = Broker::serve(cluster.node(2)).await;
-    send_job(&broker).await.expect(201);
+    send_with_id(&broker, 1, "acme").await.expect(201);
     cluster.set_extra_latency(Duration::from_millis(50));
     let cut_once_pinned = async {
         let pinned = || {
@@ -153,12 +161,21 @@ async fn node_that_misses_a_finalize_writes_no_job_without_its_tenant() {
     };
     let (finalized, ()) = tokio::join!(cluster.node(0).finalize_upgrade(), cut_once_pinned);
     assert_eq!(finalized, Ok(FeatureLevel::LATEST));
-    assert_eq!(cluster.node(2).feature_level(), FeatureLevel::RELEASE_0_7);
+    assert_eq!(cluster.node(2).feature_level(), FeatureLevel::FLOOR);
 
     // A plain message is the same at both levels.
     send(&broker, "q", json!([{"body": "b"}])).await;
-    send_job(&broker).await.expect(503);
+    send_with_id(&broker, 1, "globex").await.expect(503);
+    // Its workers go on sending their logs and output.
+    let want_hints = "x-laneway-want-hints: 1\r\n";
+    let received = call_with(&broker, want_hints, "POST /q/receive", json!({"waitTime": 5})).await;
+    let hints = received.expect(200).json()["hints"].take();
+    assert_eq!(
+        json!([hints["keepsLogs"], hints["keepsOutput"]]),
+        json!([true, true]),
+        "{hints}"
+    );
     cluster.cut(&[]);
-    let sent = eventually(async || Some(send_job(&broker).await).filter(|it| it.status != 503)).await;
-    assert_eq!(tenant_of(&broker, sent).await, "acme");
+    let repeat = async || Some(send_with_id(&broker, 1, "globex").await).filter(|it| it.status != 503);
+    assert!(is_duplicate(eventually(repeat).await));
 }

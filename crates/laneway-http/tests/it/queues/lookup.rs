@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use laneway_node::EncryptionKey;
 use laneway_node::internal::test_util::eventually;
 use laneway_node::messages::{DEFAULT_PROJECT, QueuePatch, QueueRef};
-use laneway_node::{EncryptionKey, FeatureLevel};
 use serde_json::{Value, json};
 
 use super::{
@@ -269,15 +269,6 @@ async fn a_lane_message_has_a_state_for_each_consumer_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lookup_needs_feature_level_4() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_3).await;
-    create(&broker, json!({"name": "q"})).await;
-    let sent = send(&broker, "q", json!([{"body": "m"}])).await;
-    let response = broker.get(&format!("/v1/messages/{}", id_of(&sent[0]))).await;
-    assert!(response.expect(409).body.contains("feature level 4"));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_redriven_message_keeps_its_place_among_those_of_its_send() {
     let broker = with_dead_letter_queue().await;
     let sent = send(
@@ -419,32 +410,6 @@ async fn the_lane_message_of_a_timer_or_schedule_is_found_in_its_named_queue() {
     let unknown = format!("{}-7fff-bfff-ffffffffffff", &id_of(&run)[..13]);
     let response = broker.get(&format!("/v1/messages/{unknown}?queue=q")).await;
     assert_error(&response, 409, "search_incomplete");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_search_among_too_many_dead_letters_of_0_3_says_that_it_is_incomplete() {
-    let (broker, _) = crate::queen::start_at(FeatureLevel::RELEASE_0_3).await;
-    create_queues(&broker, true).await;
-    let mut ids = Vec::new();
-    for _ in 0..21 {
-        let sent = send(&broker, "jobs", vec![json!({"body": "m"}); 100].into()).await;
-        ids.extend(sent.as_array().unwrap().iter().cloned());
-    }
-    fail(&broker, 2_100).await;
-    let is_moved = |page: &Value| page["messages"] == json!([]);
-    broker.until("/v1/queues/jobs/messages", is_moved).await;
-    let broker = broker.restart_with(|it| it.node.partitions = 1).await;
-    broker.node.finalize_upgrade().await.unwrap();
-
-    let peeked = get(&broker, "/dead/messages?limit=1").await;
-    assert_eq!(find(&broker, &peeked["messages"][0]).await["state"], "deadLetter");
-    let unknown = format!("/v1/messages/{}-7fff-bfff-ffffffffffff", &id_of(&ids[0])[..13]);
-    assert_error(&broker.get(&unknown).await, 409, "search_incomplete");
-    // They cannot hide a message that is sent after them.
-    let later = broker
-        .get("/v1/messages/ffffffff-ffff-7fff-bfff-ffffffffffff")
-        .await;
-    assert_error(&later, 404, "message_not_found");
 }
 
 #[tokio::test(start_paused = true)]

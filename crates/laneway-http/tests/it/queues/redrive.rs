@@ -1,6 +1,5 @@
 //! Dead-letter queues and redrives.
 
-use laneway_node::FeatureLevel;
 use laneway_node::messages::{DEFAULT_PROJECT, NewQueue, QueuePatch};
 
 use super::*;
@@ -171,25 +170,6 @@ async fn on_expired_chooses_what_happens_to_old_dead_letters() {
         let body = json!({"destinationQueueId": "brief", "onExpired": policy, "dryRun": dry_run});
         assert_eq!(redrive(broker, body).await, json!(counts), "{policy:?} {dry_run}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn redrive_from_before_an_upgrade_finishes_by_its_old_rules() {
-    let broker = Broker::start_at(FeatureLevel::SCALE_OUT).await;
-    dead_letter(&broker, 9).await;
-    create(&broker, json!({"name": "other"})).await;
-    send(&broker, "dlq", json!([{"body": "direct"}])).await;
-    assert_error(
-        &call(&broker, "POST /dlq/redrives", json!({"onExpired": "skip"})).await,
-        409,
-        "conflict",
-    );
-    let body = json!({"destinationQueueId": "other", "maxMessagesPerSecond": 2, "onExpired": "drop"});
-    let started = call(&broker, "POST /dlq/redrives", body).await.expect(201).json();
-    let broker = &broker.restart().await;
-    assert_eq!(broker.node.finalize_upgrade().await, Ok(FeatureLevel::LATEST));
-    assert_eq!(finished(broker, &started).await["moved"], 10);
-    assert_eq!(get(broker, "/other").await["approximate"]["visible"], 10);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Partitions copy a queue with `expiresAfter` only when they need it.
 
 use laneway_core::ids::PartitionId;
-use laneway_node::{FeatureLevel, NodeSettings};
+use laneway_node::FeatureLevel;
 
 use super::queue_expiry::{await_deletion, create, expires_after};
 use super::*;
@@ -23,9 +23,7 @@ async fn writers(cluster: &TestCluster, work: impl AsyncFnOnce()) -> usize {
 
 async fn start(nodes: usize) -> TestCluster {
     let cluster = TestCluster::start_of(nodes, |options| options.partitions = 4).await;
-    let level = cluster
-        .node(0)
-        .require_level(FeatureLevel::RELEASE_0_6, "the test");
+    let level = cluster.node(0).require_level(FeatureLevel::LATEST, "the test");
     level.await.unwrap();
     cluster
 }
@@ -169,26 +167,5 @@ async fn partitions_fall_behind_by_a_limited_number_of_changes() {
         }
     };
     assert_eq!(writers(&cluster, churn).await, 4);
-    cluster.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn nothing_is_deferred_below_level_6() {
-    let mut cluster = TestCluster::new(1, |options| options.partitions = 4);
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_5;
-    cluster.nodes[0] = Some(
-        cluster
-            .try_start_with(0, cluster.options(0), settings)
-            .await
-            .unwrap(),
-    );
-    cluster.ready().await;
-    let level = cluster
-        .node(0)
-        .require_level(FeatureLevel::RELEASE_0_5, "the test");
-    level.await.unwrap();
-    let creation = async || drop(create(cluster.node(0), "replies", 600).await);
-    assert_eq!(writers(&cluster, creation).await, 4);
     cluster.stop().await;
 }

@@ -3,12 +3,12 @@
 use std::future::pending;
 
 use laneway_core::internal::RowKind;
+use laneway_node::RequestError;
 use laneway_node::internal::jobs::{Extras, JobFilter, JobState, JobStatus, RecordFilter, RecordKind};
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
 use laneway_node::internal::{Flag, Outgoing, restore_on};
-use laneway_node::{FeatureLevel, NodeSettings, RequestError};
 
 use super::*;
 use crate::test_util::{grow, until};
@@ -180,7 +180,7 @@ async fn restored(source: &Node) -> TestCluster {
         bytes.extend_from_slice(&chunk.unwrap());
     }
     let cluster = TestCluster::new(1, |_| ());
-    restore_on(cluster.vfs(0), &bytes[..], &cluster.options(0).into(), || Ok(())).unwrap();
+    restore_on(cluster.vfs(0), &bytes[..], &cluster.options(0), || Ok(())).unwrap();
     cluster.start_all().await
 }
 
@@ -194,12 +194,8 @@ async fn check_deletion(queue: &Client, node: &Node, before: &Responses) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn workflows_of_level_8_are_packed_and_survive_a_split_and_a_restore() {
-    let mut cluster = TestCluster::new(1, |_| ());
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_8;
-    let node = cluster.try_start_with(0, cluster.options(0), settings).await;
-    cluster.nodes[0] = Some(node.unwrap());
+async fn workflows_are_packed_and_survive_a_split_and_a_restore() {
+    let cluster = TestCluster::start_of(1, |_| ()).await;
     let mut settings = QueuePatch::default();
     settings.set_flag(Flag::FairGroups, true);
     let queue = Client::create(cluster.node(0), "q", QueueType::Standard, settings).await;
@@ -222,13 +218,10 @@ async fn workflows_of_level_8_are_packed_and_survive_a_split_and_a_restore() {
         [before.listed.len(), before.cancelled.len(), before.jobs.len()],
         [5, 1, 25]
     );
-    cluster.stop_node(0).await;
-
-    cluster.start_node(0).await;
     assert!(job_bytes(cluster.node(0)) > 25 * 800);
-    until(async || cluster.node(0).finalize_upgrade().await == Ok(FeatureLevel::LATEST)).await;
+
     until(async || job_bytes(cluster.node(0)) < 512).await;
-    assert_eq!(queue.via(cluster.node(0)).responses(2).await, before);
+    assert_eq!(queue.responses(2).await, before);
     grow(cluster.node(0), 8).await;
     let copy = restored(cluster.node(0)).await;
     let (queue, node) = (queue.via(copy.node(0)), copy.node(0));

@@ -10,7 +10,7 @@ use laneway_node::internal::jobs::{
     JobFilter, JobId, JobRef, JobRequest, JobSelection, JobState, JobStatus, RecordFilter, RecordKind,
 };
 use laneway_node::internal::{Controls, Outgoing};
-use laneway_node::{ClusterChange, FeatureLevel, NodeOptions, NodeSettings, RequestError};
+use laneway_node::{ClusterChange, NodeConfig, RequestError};
 
 use super::*;
 use crate::test_util::{grow, until};
@@ -18,7 +18,7 @@ use crate::test_util::{grow, until};
 const JOBS: u32 = 600;
 const KEEP_SECONDS: u32 = 3_600;
 
-fn little_log(options: &mut NodeOptions) {
+fn little_log(options: &mut NodeConfig) {
     options.partitions = 1;
     options.storage.wal_segment_bytes = 64 << 10;
     options.storage.wal_segments_max = 4;
@@ -231,22 +231,12 @@ async fn packed_jobs_survive_a_split_and_a_rebuilt_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_of_level_8_leave_memory_outlast_their_index_and_then_free_the_disk() {
-    let mut cluster = TestCluster::new(1, little_log);
-    let mut settings = NodeSettings::default();
-    settings.feature_level_max = FeatureLevel::RELEASE_0_8;
-    let node = cluster.try_start_with(0, cluster.options(0), settings).await;
-    cluster.nodes[0] = Some(node.unwrap());
+async fn packed_jobs_outlast_their_index_and_then_free_the_disk() {
+    let mut cluster = TestCluster::start_of(1, little_log).await;
     let mut history = History::start(cluster.node(0)).await;
     history.finish(0..JOBS).await;
-    until(async || job_bytes(cluster.node(0)) < 60 * u64::from(JOBS)).await;
-    history.delete_second().await;
-    cluster.stop_node(0).await;
-
-    cluster.start_node(0).await;
-    assert!(job_bytes(cluster.node(0)) > 48 * u64::from(JOBS));
-    until(async || cluster.node(0).finalize_upgrade().await == Ok(FeatureLevel::LATEST)).await;
     packed(cluster.node(0)).await;
+    history.delete_second().await;
     history.check(cluster.node(0)).await;
 
     // Other messages push the packs out of the WAL.

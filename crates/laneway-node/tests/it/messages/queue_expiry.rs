@@ -42,10 +42,9 @@ async fn begin_waiting(queue: &Client) {
 }
 
 #[test]
-fn the_setting_keeps_its_stored_form_and_needs_level_5() {
+fn the_setting_keeps_its_stored_form() {
     let patch = expires_after(90);
     let stored = ("laneway.expiresAfter".to_owned(), Some("90".to_owned()));
-    assert_eq!(patch.required_levels(), [(5, "expiresAfter")]);
     assert_eq!(Vec::from_iter(patch.metadata), [stored]);
 }
 

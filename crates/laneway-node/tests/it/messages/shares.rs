@@ -22,7 +22,6 @@ const BATCH: u32 = 10;
 struct Site {
     cluster: TestCluster,
     totals: Vec<u64>,
-    level: FeatureLevel,
     queue: Client,
     dead: Client,
     neighbour: Client,
@@ -31,10 +30,9 @@ struct Site {
     acked: BTreeSet<u32>,
 }
 
-async fn start_node(cluster: &mut TestCluster, at: usize, total: u64, level: FeatureLevel) {
+async fn start_node(cluster: &mut TestCluster, at: usize, total: u64) {
     let mut settings = NodeSettings::default();
     settings.memory_bytes_max = total;
-    settings.feature_level_max = level;
     let node = cluster.try_start_with(at, cluster.options(at), settings).await;
     cluster.nodes[at] = Some(node.unwrap());
     // Three nodes are slow to fill. This halves the jobs that it takes, and leaves the reserve as it is.
@@ -164,20 +162,19 @@ async fn wake(queue: &Client, id: JobId) -> Result<(), RequestError> {
 }
 
 impl Site {
-    async fn start(totals: &[u64], level: FeatureLevel) -> Self {
+    async fn start(totals: &[u64]) -> Self {
         let mut cluster = TestCluster::new(totals.len(), |options| options.partitions = 2);
         for (at, total) in totals.iter().enumerate() {
-            start_node(&mut cluster, at, *total, level).await;
+            start_node(&mut cluster, at, *total).await;
         }
         cluster.ready().await;
         let node = cluster.node(0);
-        until(async || node.finalize_upgrade().await == Ok(level)).await;
+        until(async || node.finalize_upgrade().await == Ok(FeatureLevel::LATEST)).await;
         let (queue, dead) = Client::with_dlq(node, "q", QueueType::Standard, 5).await;
         let neighbour = Client::create(node, "neighbour", QueueType::Standard, QueuePatch::default()).await;
         Self {
             cluster,
             totals: totals.to_vec(),
-            level,
             queue,
             dead,
             neighbour,
@@ -192,7 +189,7 @@ impl Site {
 
     async fn crash_and_restart(&mut self, at: usize) {
         self.cluster.crash(at).await;
-        start_node(&mut self.cluster, at, self.totals[at], self.level).await;
+        start_node(&mut self.cluster, at, self.totals[at]).await;
         self.cluster.ready().await;
         for client in [&mut self.queue, &mut self.dead, &mut self.neighbour] {
             *client = client.via(self.cluster.node(0));
@@ -314,7 +311,7 @@ impl Site {
 
 #[tokio::test(start_paused = true)]
 async fn worst_day_ends_every_job_and_spares_the_neighbour() {
-    let mut site = Site::start(&[TOTAL_BYTES; 3], FeatureLevel::LATEST).await;
+    let mut site = Site::start(&[TOTAL_BYTES; 3]).await;
     let refusal = site.fill().await.message;
     assert!(
         refusal.starts_with(r#"queue "q" has used its share of memory"#),
@@ -342,11 +339,7 @@ async fn worst_day_ends_every_job_and_spares_the_neighbour() {
 
 #[tokio::test(start_paused = true)]
 async fn smaller_follower_stops_only_the_queue_that_fills_it() {
-    let mut site = Site::start(
-        &[2 * TOTAL_BYTES, 2 * TOTAL_BYTES, TOTAL_BYTES],
-        FeatureLevel::LATEST,
-    )
-    .await;
+    let mut site = Site::start(&[2 * TOTAL_BYTES, 2 * TOTAL_BYTES, TOTAL_BYTES]).await;
     until(async || {
         site.node()
             .change_cluster(ClusterChange::TransferLeader(None, 1))
@@ -365,8 +358,9 @@ async fn smaller_follower_stops_only_the_queue_that_fills_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn data_of_level_6_far_beyond_its_share_opens_whole_and_drains() {
-    let mut site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::RELEASE_0_6).await;
+async fn data_far_beyond_its_share_opens_whole_and_drains() {
+    // With so much free memory, waiting jobs keep their own records at first.
+    let mut site = Site::start(&[64 * TOTAL_BYTES]).await;
     for _ in 0..5 {
         site.send().await.unwrap();
     }
@@ -379,9 +373,9 @@ async fn data_of_level_6_far_beyond_its_share_opens_whole_and_drains() {
         site.send().await.unwrap();
     }
     site.totals[0] = TOTAL_BYTES / 2;
+    assert!(site.node().memory().stored_bytes() > site.totals[0] / 2);
     site.crash_and_restart(0).await;
     assert_eq!(site.queue.counts().await.visible, 1_200);
-    assert!(site.node().memory().is_overfull());
     let mut round = 0;
     while site.has_jobs(round).await {
         site.work(&SettleAction::Ack).await;
@@ -393,7 +387,7 @@ async fn data_of_level_6_far_beyond_its_share_opens_whole_and_drains() {
 
 #[tokio::test(start_paused = true)]
 async fn namespace_may_fill_the_limit_and_a_second_one_still_leaves_room() {
-    let site = Site::start(&[TOTAL_BYTES], FeatureLevel::LATEST).await;
+    let site = Site::start(&[TOTAL_BYTES]).await;
     let memory = site.node().memory();
     for namespace in ["first", "second"] {
         let mut number = 0;
@@ -419,7 +413,7 @@ async fn namespace_may_fill_the_limit_and_a_second_one_still_leaves_room() {
 
 #[tokio::test(start_paused = true)]
 async fn full_queue_releases_due_jobs_only_as_they_are_needed() {
-    let mut site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::LATEST).await;
+    let mut site = Site::start(&[8 * TOTAL_BYTES]).await;
     for first in (0..3_000).step_by(100) {
         send_jobs(&site.queue, first, 100, Some(Due::AfterSeconds(30)))
             .await
@@ -447,7 +441,7 @@ async fn full_queue_releases_due_jobs_only_as_they_are_needed() {
 #[tokio::test(start_paused = true)]
 async fn replay_on_a_full_node_adds_little_memory() {
     const JOBS: u32 = 400;
-    let site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::LATEST).await;
+    let site = Site::start(&[8 * TOTAL_BYTES]).await;
     for first in (0..JOBS).step_by(100) {
         send_jobs(&site.queue, first, 100, None).await.unwrap();
     }
@@ -470,7 +464,7 @@ async fn replay_on_a_full_node_adds_little_memory() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_is_full_of_sleeping_jobs_admits_wakes_as_workers_keep_up() {
-    let mut site = Site::start(&[TOTAL_BYTES], FeatureLevel::LATEST).await;
+    let mut site = Site::start(&[TOTAL_BYTES]).await;
     for _ in 0..10 {
         site.send().await.unwrap();
     }
@@ -495,7 +489,7 @@ async fn node_that_is_full_of_sleeping_jobs_admits_wakes_as_workers_keep_up() {
 
 #[tokio::test(start_paused = true)]
 async fn full_queue_delivers_due_and_woken_jobs_of_a_higher_priority_first() {
-    let mut site = Site::start(&[8 * TOTAL_BYTES], FeatureLevel::LATEST).await;
+    let mut site = Site::start(&[8 * TOTAL_BYTES]).await;
     let urgent = |due| Controls {
         due,
         priority: 9,
@@ -530,7 +524,7 @@ async fn full_queue_delivers_due_and_woken_jobs_of_a_higher_priority_first() {
 
 #[tokio::test(start_paused = true)]
 async fn single_receives_drain_a_full_node_unslowed_and_free_memory() {
-    let mut site = Site::start(&[TOTAL_BYTES / 2], FeatureLevel::LATEST).await;
+    let mut site = Site::start(&[TOTAL_BYTES / 2]).await;
     site.fill().await;
     let Client { api, queue } = &site.queue;
     let memory = site.node().memory();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use laneway_node::{FeatureLevel, NodeSettings};
+use laneway_node::NodeSettings;
 
 use super::*;
 use crate::test_util::grow;
@@ -87,16 +87,6 @@ async fn sticky_retry_is_stored_once_through_any_gateway_and_after_a_split() {
     for (it, index) in received.iter().zip([0, 1, 2, 7, 8]) {
         assert_eq!(it.receipt.position.lane.slot(), row.hashed_slot(index));
     }
-    cluster.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn sticky_key_is_neither_offered_nor_accepted_below_level_6() {
-    let (cluster, q) = start_with(1, |it| it.feature_level_max = FeatureLevel::RELEASE_0_5).await;
-    assert_eq!(q.api.key_prefix(&q.queue, 1), None);
-    let error = send(&q, numbered(0), Some("laneway-slot-1.a")).await.unwrap_err();
-    assert!(error.message.contains("needs feature level 6"), "{error:?}");
-    assert_eq!(q.counts().await.visible, 0);
     cluster.stop().await;
 }
 

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use laneway_node::NodeConfig;
 use laneway_node::internal::{Controls, Limit, Rate};
-use laneway_node::{FeatureLevel, NodeOptions, NodeSettings};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
@@ -15,12 +15,12 @@ use super::*;
 /// Two rounds of proofs, after which every leader knows the polls of every node.
 const ROUNDS_MS: u64 = 1_400;
 
-fn partition_for_each_node(options: &mut NodeOptions) {
+fn partition_for_each_node(options: &mut NodeConfig) {
     let peers = options.peers.as_ref().unwrap();
     options.partitions = peers.addresses.len().try_into().unwrap();
 }
 
-async fn start(nodes: usize, tune: fn(&mut NodeOptions)) -> TestCluster {
+async fn start(nodes: usize, tune: fn(&mut NodeConfig)) -> TestCluster {
     let cluster = TestCluster::start_of(nodes, tune).await;
     cluster.set_replicas(3).await;
     cluster
@@ -340,26 +340,6 @@ async fn burst_reaches_all_waiting_polls_at_once() {
         };
         let took = fleet.during(test).await;
         assert!(took <= Duration::from_millis(24), "{took:?}");
-    }
-    cluster.stop().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn polls_are_woken_before_an_upgrade_is_finalized() {
-    let mut cluster = TestCluster::new(4, |_| ());
-    for at in 0..4 {
-        let mut settings = NodeSettings::default();
-        settings.feature_level_max = FeatureLevel::RELEASE_0_8;
-        let node = cluster.try_start_with(at, cluster.options(at), settings).await;
-        cluster.nodes[at] = Some(node.unwrap());
-    }
-    cluster.ready().await;
-    cluster.set_replicas(3).await;
-    let queue = create(&cluster, "q", Limit::default()).await;
-    for at in 0..4 {
-        let fleet = Fleet::new(&cluster, &queue, [at], 0);
-        let longest = fleet.during(async || fleet.longest_wait(&queue, 4).await).await;
-        assert!(longest <= Duration::from_millis(30), "{longest:?}");
     }
     cluster.stop().await;
 }

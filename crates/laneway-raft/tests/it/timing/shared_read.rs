@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
-use laneway_raft::{AppliedState, FeatureLevel, Group, GroupOptions};
+use laneway_raft::{AppliedState, Group, GroupOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, ms};
@@ -57,8 +57,8 @@ async fn groups(cluster: &Cluster, count: u16, slow: &[u16]) -> Vec<Vec<Replica>
 }
 
 /// Makes `reads` concurrent reads, spread over four groups. Returns the bytes sent to one follower.
-async fn cost_of_reads(level: FeatureLevel, reads: usize) -> usize {
-    let cluster = Cluster::start_at(level, ms(0)).await;
+async fn cost_of_reads(reads: usize) -> usize {
+    let cluster = Cluster::start(ms(0)).await;
     let groups = groups(&cluster, 4, &[1, 2, 3]).await;
     let sent = cluster.count_bytes();
     let leaders = groups.iter().cycle().take(reads);
@@ -70,17 +70,8 @@ async fn cost_of_reads(level: FeatureLevel, reads: usize) -> usize {
 #[tokio::test(start_paused = true)]
 async fn concurrent_reads_of_all_groups_take_one_request() {
     for reads in [1, 4, 400] {
-        assert_eq!(
-            cost_of_reads(FeatureLevel::LATEST, reads).await,
-            request_bytes(reads.min(4))
-        );
+        assert_eq!(cost_of_reads(reads).await, request_bytes(reads.min(4)));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn each_group_asks_alone_while_older_nodes_may_connect() {
-    let level = FeatureLevel::RELEASE_0_5;
-    assert_eq!(cost_of_reads(level, 4).await, 4 * cost_of_reads(level, 1).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -442,21 +442,3 @@ async fn dry_runs_are_not_audited() {
         json!([[], []])
     );
 }
-
-#[tokio::test]
-async fn before_the_upgrade_is_finalized_only_plain_lane_tasks_run() {
-    let cluster = Cluster::start_with(1, "", "feature_level_max = 2").await;
-    let admin = &cluster.admin;
-    create(admin, &["jobs"]).await;
-    let id = fail_message(admin, "jobs", "first-body", "boom").await;
-    let row = fail_in_lane(admin, "g", json!(1)).await;
-    for line in [
-        format!("{D}/tasks/replay?queue=dead {{}}"),
-        format!("{D}/messages/{id}/replay?queue=dead {{}}"),
-        format!(r#"{D}/tasks/replay?queue=q {{"onlyFailedGroup":true}}"#),
-        format!(r#"/api/v1/dlq/{row}/replay {{"onlyFailedGroup":true}}"#),
-    ] {
-        admin.expect(409, &format!("POST {line}")).await;
-    }
-    assert_eq!(dlq(admin, "retry --all --queue q --yes")["processed"], 1);
-}

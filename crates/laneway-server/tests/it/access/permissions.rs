@@ -1,6 +1,5 @@
 //! Single permissions and the other names of roles.
 
-use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
 use super::{Cluster, allowed};
@@ -112,27 +111,6 @@ async fn read_write_deletes_no_dead_letters() {
         allowed(&cluster.jwt("operator"), &requests).await,
         "one all bulk chosen"
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn before_the_upgrade_is_finalized_nothing_new_is_stored() {
-    let cluster = Cluster::simulate_at(1, FeatureLevel(2)).await;
-    let admin = &cluster.admin;
-    admin
-        .expect(409, r#"POST /v1/keys {"name":"k","permissions":["queues.list"]}"#)
-        .await;
-    admin.expect(409, r#"PATCH /v1/quotas/shop {"queues":1}"#).await;
-    admin
-        .expect(201, r#"POST /api/v1/push {"items":[{"queue":"a","payload":1}]}"#)
-        .await;
-    admin
-        .expect(
-            200,
-            r#"POST /api/v1/fetch {"entries":[{"queue":"a","offset":0}]}"#,
-        )
-        .await;
-    let trail = admin.expect(200, "GET /v1/audit?category=data").await;
-    assert_eq!(super::column(&trail["events"], "action"), ["peek"]);
 }
 
 #[tokio::test(start_paused = true)]

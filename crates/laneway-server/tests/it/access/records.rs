@@ -1,6 +1,5 @@
 //! The records of jobs and workflows: their quota, their deletion, and who may list them.
 
-use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
 use super::{Cluster, column};
@@ -126,8 +125,7 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
 
 #[tokio::test]
 async fn finished_jobs_of_a_deleted_queue_are_deleted_on_a_full_node() {
-    // From level 7 waiting jobs are packed, and it takes ten times as many to fill the node.
-    let cluster = Cluster::start_with(1, "", "memory_bytes_max = '8MiB'\nfeature_level_max = 6").await;
+    let cluster = Cluster::start_with(1, "", "memory_bytes_max = '4MiB'").await;
     let (shop, other) = (project(&cluster, "shop").await, project(&cluster, "other").await);
     let (sent, _) = fill(&shop).await;
     shop.expect(204, "DELETE /v1/queues/q").await;
@@ -272,21 +270,6 @@ async fn cancelling_a_job_or_workflow_is_audited() {
             json!([action, target, format!("200 POST {record}/cancel")])
         );
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn before_level_5_records_are_not_deleted_and_cancels_store_no_new_event() {
-    let cluster = Cluster::simulate_at(1, FeatureLevel(4)).await;
-    let shop = project(&cluster, "shop").await;
-    let job = send_job(&shop, "q").await;
-    shop.expect(200, &format!("POST {job}/cancel")).await;
-    assert_eq!(
-        shop.expect(200, "GET /v1/audit?action=job.cancel").await["events"],
-        json!([])
-    );
-    let refusal = shop.expect(409, "DELETE /v1/jobs").await.to_string();
-    assert!(refusal.contains("feature level 5"), "{refusal}");
-    shop.expect(200, &format!("GET {job}")).await;
 }
 
 #[tokio::test(start_paused = true)]

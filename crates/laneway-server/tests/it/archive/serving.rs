@@ -181,24 +181,6 @@ async fn hand_over_ends_polls_sockets_and_deliveries_until_a_resume() {
     assert_eq!(site.ranges().len(), 1, "the archive has a gap");
 }
 
-#[tokio::test]
-async fn no_node_archives_or_holds_below_feature_level_4() {
-    let bucket = Bucket::directory();
-    let site = Site::new(2, &bucket, "feature_level_max = 3");
-    for node in &site.serve(2).await {
-        let status = node
-            .http
-            .until(200, "feature level 4", "GET /admin/v1/archive")
-            .await;
-        assert!(
-            status["state"] == "starting" && status["heldBytes"] == 0,
-            "{status}"
-        );
-        site.ctl(node, "archive hand-over", 1, "feature level");
-    }
-    assert!(bucket.objects().is_empty());
-}
-
 #[test]
 fn stored_values_of_the_fence_never_change() {
     use Fence::{HandedOver, HandingOver, Resuming, Superseded};

@@ -1,9 +1,8 @@
-//! Permissions, the audit trail and the feature level.
+//! Permissions and the audit trail.
 
-use laneway_node::FeatureLevel;
 use serde_json::json;
 
-use super::{CONTROLS, create_parking_queue, fail, push};
+use super::{create_parking_queue, fail, push};
 use crate::cluster::Cluster;
 
 #[tokio::test(start_paused = true)]
@@ -37,30 +36,4 @@ async fn actions_need_their_permissions_and_are_audited() {
         let uri = request.trim_start_matches("POST ");
         admin.until(200, uri, "GET /v1/audit").await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn parking_and_actions_wait_for_feature_level_3() {
-    let cluster = Cluster::simulate_at(1, FeatureLevel(2)).await;
-    let http = &cluster.admin;
-    push(http, &["a"], 0..1).await;
-    http.until(201, "", r#"POST /v1/queues {"name":"dead","type":"fifo"}"#)
-        .await;
-    let redrive = json!({"deadLetterQueue": "dead", "maxReceiveCount": 1});
-    let fifo = json!({"name": "f", "type": "fifo", "redrive": redrive, "onExhausted": "park"});
-    for request in [
-        &format!(r#"PATCH {CONTROLS} {{"onExhausted":"park"}}"#),
-        &format!("POST /v1/queues {fifo}"),
-        "GET /v1/lanes/stuck",
-        "POST /v1/lanes/skip?queue=q&lane=a",
-        "POST /v1/lanes/parked/resume",
-        "POST /v1/messages/delete?queue=q&lane=a&offset=0",
-    ] {
-        http.expect(409, request).await;
-    }
-    http.expect(
-        200,
-        &format!(r#"PATCH {CONTROLS} {{"onExhausted":"deadLetter"}}"#),
-    )
-    .await;
 }

@@ -287,7 +287,7 @@ async fn subscription_made_through_sns_drops_an_undeliverable_copy() {
 
 #[tokio::test(start_paused = true)]
 async fn below_level_10_no_queue_is_created_for_an_undeliverable_copy() {
-    let cluster = Cluster::simulate_at(1, FeatureLevel::RELEASE_0_9).await;
+    let cluster = Cluster::simulate_at(1, FeatureLevel::FLOOR).await;
     cluster.create_topic("t", &["q"]).await;
     cluster.subscribe("t", json!({"queue": "q"})).await;
     cluster.admin.expect(204, "DELETE /v1/queues/q").await;

@@ -3,7 +3,6 @@
 use laneway_client::Client;
 use laneway_client::wire::Given;
 use laneway_client::wire::topics::TopicSubscriptionRequest;
-use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -129,16 +128,6 @@ async fn message_for_an_encrypted_lane_queue_is_never_stored_in_plain_text() {
     }
     cluster.receive("plain", 1).await;
     assert_eq!(occurrences(cluster.dir(), "a secret text"), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn lane_queue_cannot_subscribe_before_the_upgrade_is_finalized() {
-    let cluster = Cluster::simulate_at(1, FeatureLevel(3)).await;
-    let admin = &cluster.admin;
-    admin.until(201, "", r#"POST /v1/topics {"name":"t"}"#).await;
-    create_lane_queue(admin, "l", json!({})).await;
-    let subscribe = r#"POST /v1/topics/t/subscriptions {"laneQueue":"l"}"#;
-    admin.until(409, "feature level 4", subscribe).await;
 }
 
 #[test]

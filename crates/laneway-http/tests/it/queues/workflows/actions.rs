@@ -4,7 +4,6 @@ mod times;
 
 use std::time::Duration;
 
-use laneway_node::FeatureLevel;
 use laneway_node::access::Principal;
 use laneway_node::internal::jobs::{JobAction, JobFilter, JobSelection, JobState};
 
@@ -240,12 +239,6 @@ async fn bad_requests_change_nothing() {
             .expect(400);
         assert!(response.body.contains(why), "{request}: {response:?}");
     }
-    let old = Broker::start_at(FeatureLevel::RELEASE_0_7).await;
-    assert_error(
-        &old.post("/v1/job-actions/cancel", &json!({})).await,
-        409,
-        "conflict",
-    );
 }
 
 #[tokio::test(start_paused = true)]

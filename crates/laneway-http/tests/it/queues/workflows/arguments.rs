@@ -153,7 +153,7 @@ async fn search_of_many_large_encrypted_jobs_takes_several_batches() {
 
 #[tokio::test(start_paused = true)]
 async fn cancel_below_level_10_counts_the_jobs_that_it_could_not_search() {
-    let broker = &Broker::start_at(FeatureLevel::RELEASE_0_9).await;
+    let broker = &Broker::start_at(FeatureLevel::FLOOR).await;
     create(broker, json!({"name": "q"})).await;
     send(broker, "q", json!([late_order(17, 5_000), late_order(17, 0)])).await;
     let target = format!("/v1/job-actions/cancel?{ORDER_17}");
@@ -254,19 +254,15 @@ async fn counters_need_one_request_unless_a_queue_has_plain_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn filter_that_cannot_be_applied_is_refused() {
-    let old = &Broker::start_at(FeatureLevel::RELEASE_0_8).await;
-    create(old, json!({"name": "q"})).await;
-    send(old, "q", orders([17, 18])).await;
-    for route in ["jobs", "job-count", "job-states"] {
-        old.get(&format!("/v1/{route}?{ORDER_17}")).await.expect(409);
-    }
-    old.get("/v1/jobs?withArguments=true").await.expect(409);
-    for (filter, status) in [(ORDER_17, 409), ("arguments=", 400), ("arguments=%7B%7D", 400)] {
+async fn empty_filter_cancels_nothing() {
+    let broker = &Broker::start().await;
+    create(broker, json!({"name": "q"})).await;
+    send(broker, "q", orders([17, 18])).await;
+    for filter in ["arguments=", "arguments=%7B%7D"] {
         let target = format!("/v1/job-actions/cancel?{filter}");
-        old.request("POST", &target, "").await.expect(status);
+        broker.request("POST", &target, "").await.expect(400);
     }
-    assert_eq!(by_state(old, "").await.0, [0, 2, 0, 0, 0, 0, 0]);
+    assert_eq!(by_state(broker, "").await.0, [0, 2, 0, 0, 0, 0, 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,5 @@
 //! Failed attempts, groups of errors, and a day of figures.
 
-use laneway_node::FeatureLevel;
 use laneway_node::internal::test_util::{TestCluster, advance, eventually};
 
 use super::*;
@@ -291,27 +290,6 @@ async fn largest_queue_loses_its_oldest_counts_at_the_memory_limit() {
         (20_000..140_000).contains(&used.unwrap().parse::<u64>().unwrap()),
         "{used:?}"
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn before_the_upgrade_is_finalized_the_old_figures_remain() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_7).await;
-    create(&broker, json!({"name": "q"})).await;
-    fail(&broker, "q", jobs("waits", 1), with_request_id).await;
-    send(&broker, "q", jobs("done", 1)).await;
-    end(&broker, "q", "ack", &Value::Null).await;
-    let names = get(&broker, "/q/job-names").await["names"].take();
-    assert_eq!(
-        json!(["/name", "/succeeded", "/failedAttempts"].map(|field| column(&names, field))),
-        json!([["done"], [1], [null]])
-    );
-    for target in [
-        "queues/q/job-names?window=day",
-        "queues/q/messages?stuck=true",
-        "dead-letters?groupBy=pattern",
-    ] {
-        broker.get(&format!("/v1/{target}")).await.expect(409);
-    }
 }
 
 #[tokio::test(start_paused = true)]

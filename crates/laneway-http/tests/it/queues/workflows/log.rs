@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use laneway_node::FeatureLevel;
 use laneway_node::internal::test_util::TestCluster;
 
 use super::*;
@@ -124,21 +123,12 @@ async fn logs_of_a_full_batch_are_kept_when_their_records_are_packed() {
 
 #[tokio::test(start_paused = true)]
 async fn log_that_cannot_be_stored_does_not_fail_its_ack() {
-    for (level, message) in [
-        (FeatureLevel::RELEASE_0_7, json!({"body": "b", "keep": "1h"})),
-        (FeatureLevel::RELEASE_0_8, json!({"body": "no job"})),
-    ] {
-        let broker = &Broker::start_at(level).await;
-        create_pair(broker, "q").await;
-        send(broker, "q", json!([message])).await;
-        let message = next(broker, "q").await;
-        let results = settle(broker, "q/ack", json!([entry(&message, &["a"])])).await;
-        assert_eq!(results[0]["ok"], true);
-        if level == FeatureLevel::RELEASE_0_7 {
-            let job = job_of(broker, &message).await;
-            assert_eq!(json!([job["state"], job["log"]]), json!(["succeeded", null]));
-        }
-    }
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    send(broker, "q", json!([{"body": "no job"}])).await;
+    let message = next(broker, "q").await;
+    let results = settle(broker, "q/ack", json!([entry(&message, &["a"])])).await;
+    assert_eq!(results[0]["ok"], true);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use laneway_node::FeatureLevel;
-
 use super::*;
 
 const ID: &str = "0b0e7f0c-52a1-4a3e-9a57-3f1b6c2d8e47";
@@ -279,23 +277,6 @@ async fn bad_fields_of_a_job_are_named() {
         assert!(error.contains(field), "{error}");
     }
     assert!(list(&broker, "").await.is_empty());
-}
-
-#[tokio::test(start_paused = true)]
-async fn below_level_5_the_new_fields_are_refused_and_health_says_so() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_4).await;
-    create(&broker, json!({"name": "q"})).await;
-    assert_eq!(read(&broker, "/health").await["featureLevel"], 4);
-    let messages = json!({"messages": [with(named("a"), json!({"maxAttempts": 1}))]});
-    assert_error(
-        &call(&broker, "POST /q/messages", messages).await,
-        409,
-        "conflict",
-    );
-    assert_error(&broker.get("/v1/jobs").await, 409, "conflict");
-    let id = send(&broker, "q", json!([named("a")])).await[0]["jobId"].take();
-    assert_eq!(read(&broker, &path("jobs", &id)).await["name"], Value::Null);
-    assert_eq!(read(&broker, &path("messages", &id)).await["jobName"], "a");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,5 @@
 //! Purging what waits, finding a job by its key, turns between groups, and large results.
 
-use laneway_node::FeatureLevel;
-
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -82,23 +80,19 @@ async fn fair_groups_do_not_wait_for_the_backlog_of_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn result_may_have_a_mebibyte_from_level_7() {
-    for (level, bytes_max) in [
-        (FeatureLevel::RELEASE_0_6, 64 << 10),
-        (FeatureLevel::RELEASE_0_7, 1 << 20),
-    ] {
-        let broker = &Broker::start_at(level).await;
-        create(broker, json!({"name": "q"})).await;
-        send(broker, "q", json!([{"body": "a", "keep": "1h"}])).await;
-        let message = next(broker, "q").await;
-        let refused = ack(broker, "q", &message, "x".repeat(bytes_max - 1).into()).await;
-        assert_eq!(refused["error"]["code"], "payload_too_large");
-        let result = json!("x".repeat(bytes_max - 2));
-        assert_eq!(ack(broker, "q", &message, result.clone()).await["ok"], true);
-        assert!(read(broker, &path("jobs", &message["job"]["id"])).await["result"] == result);
-        assert_eq!(
-            column(&read(broker, "/v1/jobs").await["jobs"], "/result"),
-            json!([null])
-        );
-    }
+async fn result_may_have_a_mebibyte() {
+    let bytes_max = 1 << 20;
+    let broker = &Broker::start().await;
+    create(broker, json!({"name": "q"})).await;
+    send(broker, "q", json!([{"body": "a", "keep": "1h"}])).await;
+    let message = next(broker, "q").await;
+    let refused = ack(broker, "q", &message, "x".repeat(bytes_max - 1).into()).await;
+    assert_eq!(refused["error"]["code"], "payload_too_large");
+    let result = json!("x".repeat(bytes_max - 2));
+    assert_eq!(ack(broker, "q", &message, result.clone()).await["ok"], true);
+    assert!(read(broker, &path("jobs", &message["job"]["id"])).await["result"] == result);
+    assert_eq!(
+        column(&read(broker, "/v1/jobs").await["jobs"], "/result"),
+        json!([null])
+    );
 }

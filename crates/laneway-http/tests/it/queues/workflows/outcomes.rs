@@ -1,13 +1,13 @@
-//! Outcomes at feature level 9: limits without a dead-letter queue, reasons, one commit, and watches.
+//! Outcomes: limits without a dead-letter queue, reasons, one commit, and watches.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use laneway_node::PlacementChange;
 use laneway_node::budget::ResponseBudget;
 use laneway_node::internal::jobs::{DeliveryLog, Extras, LogLine};
 use laneway_node::internal::test_util::{TestCluster, until};
 use laneway_node::messages::{QueueRef, SettleAction, SettleRequest};
-use laneway_node::{FeatureLevel, PlacementChange};
 use tokio::time::Instant;
 
 use super::*;
@@ -192,15 +192,11 @@ async fn large_dead_letters_have_all_moved_when_the_request_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn other_messages_of_such_a_queue_keep_retrying() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_8).await;
-    create(&broker, json!({"name": "q"})).await;
-    send(&broker, "q", json!([named("sent before finalizing", 1)])).await;
-    let broker = broker.restart_with(|setup| setup.settings.feature_level_max = FeatureLevel::LATEST);
-    let (broker, node) = &broker.await.with_node();
-    assert_eq!(node.finalize_upgrade().await, Ok(FeatureLevel::LATEST));
+    let broker = &Broker::start().await;
+    create(broker, json!({"name": "q"})).await;
     let others = json!([{"body": "plain"}, {"body": "no limit", "keep": "1h"}, named("a", 1)]);
     send(broker, "q", others).await;
-    for (route, count) in [("nack", 4), ("dead-letter", 3), ("nack", 3), ("ack", 3)] {
+    for (route, count) in [("nack", 3), ("dead-letter", 2), ("nack", 2), ("ack", 2)] {
         let hints = "x-laneway-want-hints: 1\r\n";
         let response = call_with(broker, hints, "POST /q/receive", json!({"maxMessages": 10})).await;
         let messages = response.json()["messages"].take();
@@ -208,7 +204,7 @@ async fn other_messages_of_such_a_queue_keep_retrying() {
         let flags = flags.as_array().unwrap();
         assert_eq!(
             (flags.len(), flags.iter().filter(|it| **it == true).count()),
-            (count, 2)
+            (count, 1)
         );
         settle(broker, &format!("q/{route}"), column(&messages, "/receipt")).await;
         broker
@@ -427,32 +423,26 @@ async fn unknown_job_waits_while_a_worker_at_another_node_declares_it() {
 
 #[tokio::test(start_paused = true)]
 async fn timeline_keeps_an_interrupted_run() {
-    for (level, outcomes, numbers) in [
-        (FeatureLevel::RELEASE_0_8, json!(["succeeded"]), json!([1])),
-        (
-            FeatureLevel::RELEASE_0_9,
-            json!(["interrupted", "succeeded"]),
-            json!([1, 1]),
-        ),
-    ] {
-        let broker = &Broker::start_at(level).await;
-        create_pair(broker, "q").await;
-        send(broker, "q", json!([named("a", 1)])).await;
-        finish(
-            broker,
-            "release",
-            &next(broker, "q").await,
-            json!({"interrupted": true}),
-        )
-        .await;
-        finish(broker, "release", &next(broker, "q").await, json!({})).await;
-        let message = next(broker, "q").await;
-        finish(broker, "ack", &message, json!({})).await;
-        let job = job_of(broker, &message).await;
-        assert_eq!(column(&job["timeline"], "/outcome"), outcomes);
-        assert_eq!(column(&job["timeline"], "/attempt"), numbers);
-        assert_eq!(job["attempts"], 1);
-    }
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    send(broker, "q", json!([named("a", 1)])).await;
+    finish(
+        broker,
+        "release",
+        &next(broker, "q").await,
+        json!({"interrupted": true}),
+    )
+    .await;
+    finish(broker, "release", &next(broker, "q").await, json!({})).await;
+    let message = next(broker, "q").await;
+    finish(broker, "ack", &message, json!({})).await;
+    let job = job_of(broker, &message).await;
+    assert_eq!(
+        column(&job["timeline"], "/outcome"),
+        json!(["interrupted", "succeeded"])
+    );
+    assert_eq!(column(&job["timeline"], "/attempt"), json!([1, 1]));
+    assert_eq!(job["attempts"], 1);
 }
 
 #[tokio::test(start_paused = true)]

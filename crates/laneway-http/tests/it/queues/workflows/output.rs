@@ -532,28 +532,3 @@ async fn follower_gets_nothing_of_a_later_job_with_the_same_id_in_another_queue(
     let told = slow.answer("GET").await.body;
     assert!(told.contains(&value) && !told.contains("secret") && !told.contains("succeeded"));
 }
-
-#[tokio::test(start_paused = true)]
-async fn job_that_started_before_finalizing_can_store_afterwards() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_8).await;
-    create(&broker, json!({"name": "q"})).await;
-    let message = &start_job(&broker).await;
-    let body = json!({"receipts": [{"receipt": message["receipt"], "at": 0, "output": [{}]}]});
-    call(&broker, "POST /q/append", body).await.expect(409);
-    for rest in ["/events", "/memos"] {
-        assert!(
-            broker
-                .get(&job_path(message, rest))
-                .await
-                .expect(409)
-                .body
-                .contains("level 9")
-        );
-    }
-    let broker = broker.restart_with(|setup| setup.settings.feature_level_max = FeatureLevel::LATEST);
-    let (broker, node) = &broker.await.with_node();
-    assert_eq!(node.finalize_upgrade().await, Ok(FeatureLevel::LATEST));
-    assert_eq!(emit(broker, message, 0, &["a"]).await, "ok");
-    cancel(broker, message).await;
-    assert_eq!(words(&events(broker, message).await), "start1 a cancelled");
-}

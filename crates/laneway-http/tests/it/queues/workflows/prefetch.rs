@@ -1,7 +1,5 @@
 //! Receives that take jobs ahead of their handlers, and that carry results.
 
-use laneway_node::FeatureLevel;
-
 use super::*;
 
 fn with(mut base: Value, more: &Value) -> Value {
@@ -92,31 +90,25 @@ async fn a_retry_leaves_only_the_messages_of_free_handlers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn receive_stores_results_and_advertises_that_from_level_8() {
-    for (level, hint) in [
-        (FeatureLevel::RELEASE_0_7, Value::Null),
-        (FeatureLevel::RELEASE_0_8, json!(true)),
-    ] {
-        let broker = &Broker::start_at(level).await;
-        create_pair(broker, "q").await;
-        send(broker, "q", json!(vec![named_job(); 3])).await;
-        let got = as_worker(broker, "q", json!({"maxMessages": 3})).await;
-        assert_eq!(
-            ["acksTakeResults", "mayPrefetchJobs", "keepsLogs"].map(|name| &got["hints"][name]),
-            [&hint; 3]
-        );
-        let jobs = &got["messages"];
-        let acks = json!([
-            {"receipt": jobs[0]["receipt"], "result": {"total": 7}},
-            {"receipt": jobs[2]["receipt"], "result": "x".repeat(1 << 20)},
-        ]);
-        let acks =
-            &as_worker(broker, "q", json!({"ack": [jobs[1]["receipt"]], "results": acks})).await["acks"];
-        assert_eq!(
-            json!([acks[0]["ok"], acks[1]["ok"], acks[2]["error"]["code"]]),
-            json!([true, true, "payload_too_large"])
-        );
-        let job = read(broker, &path("jobs", &jobs[0]["job"]["id"])).await;
-        assert_eq!(job["result"], json!({"total": 7}));
-    }
+async fn receive_stores_results_and_advertises_that() {
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    send(broker, "q", json!(vec![named_job(); 3])).await;
+    let got = as_worker(broker, "q", json!({"maxMessages": 3})).await;
+    assert_eq!(
+        ["acksTakeResults", "mayPrefetchJobs", "keepsLogs"].map(|name| &got["hints"][name]),
+        [&json!(true); 3]
+    );
+    let jobs = &got["messages"];
+    let acks = json!([
+        {"receipt": jobs[0]["receipt"], "result": {"total": 7}},
+        {"receipt": jobs[2]["receipt"], "result": "x".repeat(1 << 20)},
+    ]);
+    let acks = &as_worker(broker, "q", json!({"ack": [jobs[1]["receipt"]], "results": acks})).await["acks"];
+    assert_eq!(
+        json!([acks[0]["ok"], acks[1]["ok"], acks[2]["error"]["code"]]),
+        json!([true, true, "payload_too_large"])
+    );
+    let job = read(broker, &path("jobs", &jobs[0]["job"]["id"])).await;
+    assert_eq!(job["result"], json!({"total": 7}));
 }

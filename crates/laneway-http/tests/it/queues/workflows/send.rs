@@ -1,7 +1,5 @@
 //! `POST /v1/queues/{id}/jobs`, and queues with the defaults for jobs.
 
-use laneway_node::FeatureLevel;
-
 use super::*;
 
 async fn names(broker: &Broker) -> Value {
@@ -88,20 +86,6 @@ async fn refused_creation_leaves_no_queue() {
         assert_message(&call(broker, line, body).await, status, part);
     }
     assert_eq!(names(broker).await, json!(["plain"]));
-}
-
-#[tokio::test(start_paused = true)]
-async fn below_level_7_retention_makes_no_dead_letters() {
-    let broker = &Broker::start_at(FeatureLevel::RELEASE_0_6).await;
-    send_job(broker, json!({"name": "n"})).await.expect(201);
-    let queue = get(broker, "/q").await;
-    assert_eq!(
-        json!([
-            queue["deadLetterOnRetention"],
-            queue["redrive"]["maxReceiveCount"]
-        ]),
-        json!([null, 10])
-    );
 }
 
 #[tokio::test(start_paused = true)]

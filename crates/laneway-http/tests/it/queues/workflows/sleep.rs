@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use laneway_node::FeatureLevel;
-
 use super::*;
 
 async fn sleep_for(broker: &Broker, message: &Value, delay: &str) -> Value {
@@ -117,23 +115,11 @@ async fn unseen_wake_ends_one_sleep_and_a_sleep_outlasts_retention() {
 
 #[tokio::test(start_paused = true)]
 async fn refused_sleep_leaves_the_message_in_flight() {
-    let now = FeatureLevel::RELEASE_0_7;
-    for (level, kind, message, reason) in [
-        (
-            now,
-            "fifo",
-            json!({"body": "a", "keep": 60, "groupId": "g"}),
-            "fifo",
-        ),
-        (now, "standard", json!({"body": "a"}), "keep"),
-        (
-            FeatureLevel::RELEASE_0_6,
-            "standard",
-            json!({"body": "a", "keep": 60}),
-            "level",
-        ),
+    for (kind, message, reason) in [
+        ("fifo", json!({"body": "a", "keep": 60, "groupId": "g"}), "fifo"),
+        ("standard", json!({"body": "a"}), "keep"),
     ] {
-        let broker = &Broker::start_at(level).await;
+        let broker = &Broker::start().await;
         create(broker, json!({"name": "q", "type": kind})).await;
         send(broker, "q", json!([message])).await;
         let message = next(broker, "q").await;

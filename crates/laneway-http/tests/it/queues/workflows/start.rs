@@ -1,6 +1,5 @@
 //! Confirming the start of a last attempt.
 
-use laneway_node::FeatureLevel;
 use laneway_node::internal::test_util::until;
 
 use super::*;
@@ -58,42 +57,33 @@ async fn lost_last_attempt_returns_until_it_is_started() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn start_is_asked_only_of_a_last_attempt_at_level_6() {
-    for (level, asked, status) in [
-        (FeatureLevel::RELEASE_0_5, Value::Null, 400),
-        (FeatureLevel::RELEASE_0_6, json!(true), 200),
-    ] {
-        let broker = &Broker::start_at(level).await;
-        create_pair(broker, "q").await;
-        send(
-            broker,
-            "q",
-            json!([{"body": "a", "keep": "1h", "maxAttempts": 2}]),
-        )
-        .await;
-        let first = next_confirming(broker, "q", 3_600).await;
-        assert_eq!(first["job"].get("confirmStart"), None);
-        settle(broker, "q/nack", json!([first["receipt"]])).await;
-        let by_old_worker = next(broker, "q").await;
-        assert_eq!(by_old_worker["job"].get("confirmStart"), None);
-        settle(broker, "q/release", json!([by_old_worker["receipt"]])).await;
-        let last = next_confirming(broker, "q", 3_600).await;
-        assert_eq!(last["job"]["confirmStart"], asked);
-        for (count, status) in [(0, 400), (101, 400), (1, status)] {
-            let body = json!({"receipts": vec![&last["receipt"]; count]});
-            call(broker, "POST /q/start", body).await.expect(status);
-        }
+async fn start_is_asked_only_of_a_last_attempt() {
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    send(
+        broker,
+        "q",
+        json!([{"body": "a", "keep": "1h", "maxAttempts": 2}]),
+    )
+    .await;
+    let first = next_confirming(broker, "q", 3_600).await;
+    assert_eq!(first["job"].get("confirmStart"), None);
+    settle(broker, "q/nack", json!([first["receipt"]])).await;
+    let by_old_worker = next(broker, "q").await;
+    assert_eq!(by_old_worker["job"].get("confirmStart"), None);
+    settle(broker, "q/release", json!([by_old_worker["receipt"]])).await;
+    let last = next_confirming(broker, "q", 3_600).await;
+    assert_eq!(last["job"]["confirmStart"], true);
+    for (count, status) in [(0, 400), (101, 400), (1, 200)] {
+        let body = json!({"receipts": vec![&last["receipt"]; count]});
+        call(broker, "POST /q/start", body).await.expect(status);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_attempt_returns_if_only_the_worker_declares_it_the_last() {
-    for (level, name, counts) in [
-        (FeatureLevel::RELEASE_0_8, "send é", [1, 1]),
-        (FeatureLevel::RELEASE_0_8, "other", [1, 2]),
-        (FeatureLevel::RELEASE_0_7, "send é", [1, 2]),
-    ] {
-        let broker = &Broker::start_at(level).await;
+    for (name, counts) in [("send é", [1, 1]), ("other", [1, 2])] {
+        let broker = &Broker::start().await;
         create_pair(broker, "q").await;
         send(
             broker,
@@ -109,7 +99,7 @@ async fn lost_attempt_returns_if_only_the_worker_declares_it_the_last() {
                 .expect(200)
                 .json()["messages"][0]
                 .take();
-            assert_eq!(message["receiveCount"], count, "{name} at {level}");
+            assert_eq!(message["receiveCount"], count, "{name}");
             assert_eq!(message["job"]["confirmStart"] == true, counts == [1, 1]);
         }
     }
@@ -161,31 +151,26 @@ async fn every_node_tells_of_expired_leases_which_a_delayed_release_keeps() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attempts_are_given_back_from_level_8() {
-    for (level, state, status) in [
-        (FeatureLevel::RELEASE_0_7, "failed", 400),
-        (FeatureLevel::RELEASE_0_8, "ready", 200),
-    ] {
-        let broker = &Broker::start_at(level).await;
-        create_pair(broker, "q").await;
-        send(
-            broker,
-            "q",
-            json!([{"body": "a", "keep": "1h", "maxAttempts": 1}]),
-        )
-        .await;
-        let (message, error) = (next(broker, "q").await, "unknown job \"a\"");
-        settle(
-            broker,
-            "q/nack",
-            json!([{"receipt": message["receipt"], "error": error}]),
-        )
-        .await;
-        let job = read(broker, &path("jobs", &message["job"]["id"])).await;
-        assert_eq!(json!([job["state"], job["error"]]), json!([state, error]));
-        for (delay, status) in [(0, 200), (1, status), (u32::MAX, 400)] {
-            let body = json!({"receipts": [{"receipt": "r", "delay": delay}]});
-            call(broker, "POST /q/release", body).await.expect(status);
-        }
+async fn unknown_job_gets_its_attempt_back() {
+    let broker = &Broker::start().await;
+    create_pair(broker, "q").await;
+    send(
+        broker,
+        "q",
+        json!([{"body": "a", "keep": "1h", "maxAttempts": 1}]),
+    )
+    .await;
+    let (message, error) = (next(broker, "q").await, "unknown job \"a\"");
+    settle(
+        broker,
+        "q/nack",
+        json!([{"receipt": message["receipt"], "error": error}]),
+    )
+    .await;
+    let job = read(broker, &path("jobs", &message["job"]["id"])).await;
+    assert_eq!(json!([job["state"], job["error"]]), json!(["ready", error]));
+    for (delay, status) in [(0, 200), (1, 200), (u32::MAX, 400)] {
+        let body = json!({"receipts": [{"receipt": "r", "delay": delay}]});
+        call(broker, "POST /q/release", body).await.expect(status);
     }
 }

@@ -1,7 +1,5 @@
 //! The tenant of a job or a workflow.
 
-use laneway_node::FeatureLevel;
-
 use super::*;
 
 fn of_tenant(tenant: &str, queues: &[&str], jobs: usize) -> Value {
@@ -143,26 +141,4 @@ async fn redrive_to_another_queue_keeps_a_tenant_under_one_limit() {
     next(broker, "r").await;
     send(broker, "r", json!([{"body": "b", "groupId": "a"}])).await;
     assert_eq!(receive(broker, "r").await, json!([]));
-}
-
-#[tokio::test(start_paused = true)]
-async fn below_level_8_a_record_has_no_tenant_and_a_workflow_can_have_none() {
-    let broker = &Broker::start_at(FeatureLevel::RELEASE_0_7).await;
-    create(broker, json!({"name": "q", "fairGroups": true})).await;
-    let sent = send(broker, "q", json!([{"body": "a", "groupId": "a", "keep": "1h"}])).await;
-    assert_eq!(
-        read(broker, &path("jobs", &sent[0]["jobId"])).await["groupId"],
-        Value::Null
-    );
-    let response = broker
-        .post("/v1/workflows", &of_tenant("a", &["q"], 1))
-        .await
-        .json();
-    assert!(
-        response["error"]["message"]
-            .as_str()
-            .unwrap()
-            .contains("feature level 8"),
-        "{response}"
-    );
 }

@@ -31,7 +31,7 @@ async fn create_need_not_repeat_the_defaults_for_jobs() {
 
 #[tokio::test(start_paused = true)]
 async fn replay_restores_a_record_that_its_keep_has_ended() {
-    let broker = &Broker::start_at(laneway_node::FeatureLevel::RELEASE_0_9).await;
+    let broker = &Broker::start_at(laneway_node::FeatureLevel::FLOOR).await;
     create_with_job_defaults(broker, json!({"name": "q"})).await;
     let chosen = json!("6f9619ff-8b86-4011-b42d-00c04fc964ff");
     for (chosen, failure, is_redrive) in [(Value::Null, "nack", true), (chosen, "dead-letter", false)] {

@@ -30,7 +30,7 @@ async fn event_id_of_another_job_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn event_id_from_before_finalizing_has_the_old_form_and_resumes_afterwards() {
-    let broker = Broker::start_at(FeatureLevel::RELEASE_0_9).await;
+    let broker = Broker::start_at(FeatureLevel::FLOOR).await;
     create_pair(&broker, "q").await;
     let job = &finished_job(&broker).await;
     let event = &events(&broker, job).await[1];
