@@ -48,27 +48,6 @@ impl Messages {
         let counts = sum(queues.len(), counts).into_iter();
         Ok(counts.zip(unsettled).collect())
     }
-
-    /// The cluster-wide counts of the queues of every project.
-    pub async fn all_counts(&self) -> Result<Vec<(Arc<Queue>, QueueCounts)>, Error> {
-        let queues: Vec<_> = self.catalog(|catalog| catalog.queues().cloned().collect());
-        let counts = self.counts(&queues).await?;
-        Ok(queues.into_iter().zip(counts).collect())
-    }
-
-    /// The counts of all queues, over the partitions that this node leads.
-    pub async fn local_counts(&self) -> Vec<(Arc<Queue>, QueueCounts)> {
-        let queues: Vec<_> = self.catalog(|catalog| catalog.queues().cloned().collect());
-        let (ids, mut shares) = (ids(&queues), Vec::new());
-        for partition in &self.replicas.partitions() {
-            if self.replicas.leads(partition.id)
-                && let Ok(leader) = Leader::new(&self.replicas, partition)
-            {
-                shares.extend(leader.count(&ids).await);
-            }
-        }
-        queues.into_iter().zip(sum(ids.len(), shares)).collect()
-    }
 }
 
 fn ids(queues: &[Arc<Queue>]) -> Vec<QueueId> {

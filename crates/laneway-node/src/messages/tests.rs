@@ -9,6 +9,7 @@ mod workflows;
 
 use std::sync::atomic::Ordering;
 
+use laneway_core::ids::PartitionId;
 use laneway_replica::clock::Clock;
 
 use super::*;
@@ -78,14 +79,12 @@ impl Fixture {
 
     /// Waits for these numbers of messages in `dlq` and `q`.
     async fn await_totals(&self, totals: [u64; 2]) {
+        let partition = self.node.inner.replicas.partition(PartitionId(0)).unwrap();
+        let ids = ["dlq", "q"].map(|name| self.api().find(&QueueRef::new("", name)).unwrap().queue_id());
         let matches = async || {
-            self.node
-                .message_queues()
-                .local_counts()
-                .await
-                .iter()
-                .map(|(_, counts)| counts.visible + counts.in_flight)
-                .eq(totals)
+            let counts = partition.look(move |running| ids.map(|id| running.machine.messages().counts(id)));
+            let counts = counts.await.unwrap();
+            counts.map(|it| it.visible + it.in_flight + it.moving) == totals
         };
         until(matches).await;
     }
@@ -93,12 +92,7 @@ impl Fixture {
     /// Dedup rows are dropped at checkpoints.
     async fn checkpoint(&self) {
         self.send(NewMessage::default(), None).await;
-        let partition = self
-            .node
-            .inner
-            .replicas
-            .partition(laneway_core::ids::PartitionId(0))
-            .unwrap();
+        let partition = self.node.inner.replicas.partition(PartitionId(0)).unwrap();
         let applied = partition.look(|running| running.position().index).await.unwrap();
         until(async || partition.checkpoint_index.load(Ordering::Acquire) >= applied).await;
     }
