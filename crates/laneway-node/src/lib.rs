@@ -57,7 +57,6 @@ mod process;
 mod quotas;
 pub mod registry;
 pub mod relay;
-mod released;
 mod routing;
 mod runtime;
 mod schedules;
@@ -89,7 +88,6 @@ pub use options::{
     EncryptionKey, NAMES_BYTES_MAX, NodeConfig, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX,
     PeerNetOptions, RaftOptions, StorageOptions,
 };
-pub use released::NodeOptions;
 
 #[cfg(test)]
 use test_seed as _;
