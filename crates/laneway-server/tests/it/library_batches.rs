@@ -59,7 +59,9 @@ async fn backlog_fills_a_batch_whose_bad_messages_fail_alone_and_a_stop_releases
     };
     let stop = Box::pin(until(async || {
         let left = peek("q").await;
-        left.len() == 3 && left.iter().all(|each| each.receive_count == 1) && peek("q-dead").await.len() == 2
+        left.len() == 3
+            && left.iter().all(|each| each.message.receive_count == 1)
+            && peek("q-dead").await.len() == 2
     }));
     Box::pin(queue.worker().batches(150, HOUR).run(handler, stop))
         .await
@@ -67,10 +69,10 @@ async fn backlog_fills_a_batch_whose_bad_messages_fail_alone_and_a_stop_releases
     let first = first.lock().clone();
     assert_eq!(first.len(), 150);
     for dead in peek("q-dead").await {
-        assert!([first[7], first[120]].contains(&dead.body.parse().unwrap()));
+        assert!([first[7], first[120]].contains(&dead.message.body.parse().unwrap()));
     }
     assert_eq!(
-        Vec::from_iter(peek("q").await.iter().map(|each| each.receive_count)),
+        Vec::from_iter(peek("q").await.iter().map(|each| each.message.receive_count)),
         [0; 3]
     );
 }

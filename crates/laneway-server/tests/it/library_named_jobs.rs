@@ -491,7 +491,11 @@ async fn middleware_runs_once_for_each_kind_of_send() {
         .unwrap()
         .messages;
     assert_eq!(
-        Vec::from_iter(stored.iter().map(|message| &*message.attributes["tenant"])),
+        Vec::from_iter(
+            stored
+                .iter()
+                .map(|message| &*message.message.attributes["tenant"])
+        ),
         ["acme"; 5]
     );
     let [commit] = recording.commits().try_into().unwrap();
