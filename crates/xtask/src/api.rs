@@ -17,7 +17,56 @@ pub(crate) const PUBLIC_CRATES: [&str; 2] = ["laneway-client", "laneway-wire"];
 
 /// The types and methods that this release removes on purpose. The changelog names their successors. A new
 /// release starts with an empty list.
-const REMOVED: &[&str] = &[];
+const REMOVED: &[&str] = &[
+    "laneway_client::Client::audit",
+    "laneway_client::Client::control_details",
+    "laneway_client::Client::controls",
+    "laneway_client::Client::create_key",
+    "laneway_client::Client::create_message_queue",
+    "laneway_client::Client::create_message_queue_with",
+    "laneway_client::Client::dead_letters",
+    "laneway_client::Client::finalize_upgrade",
+    "laneway_client::Client::keys",
+    "laneway_client::Client::letters",
+    "laneway_client::Client::message_queue_details",
+    "laneway_client::Client::message_queues",
+    "laneway_client::Client::queue",
+    "laneway_client::Client::replay",
+    "laneway_client::Client::set_controls",
+    "laneway_client::Client::set_controls_with",
+    "laneway_client::MessageQueue::details",
+    "laneway_client::MessageQueue::get",
+    "laneway_client::MessageQueue::pause_subscription",
+    "laneway_client::MessageQueue::peek",
+    "laneway_client::MessageQueue::redrive",
+    "laneway_client::MessageQueue::send",
+    "laneway_client::MessageQueue::send_jobs",
+    "laneway_client::MessageQueue::start_redrive",
+    "laneway_client::MessageQueue::subscribe",
+    "laneway_client::MessageQueue::subscription",
+    "laneway_client::MessageQueue::subscriptions",
+    "laneway_client::MessageQueue::update",
+    "laneway_client::MessageQueue::update_with",
+    "laneway_wire::ReplayDestination",
+    "laneway_wire::controls::Controls",
+    "laneway_wire::controls::ControlsPatch",
+    "laneway_wire::inspect::Letters",
+    "laneway_wire::queues::PeekPage",
+    "laneway_wire::queues::Queue",
+    "laneway_wire::queues::QueueDetails",
+    "laneway_wire::queues::QueueDetailsPage",
+    "laneway_wire::queues::QueuePage",
+    "laneway_wire::queues::QueueRequest",
+    "laneway_wire::queues::QueueSpec",
+    "laneway_wire::queues::ReceiveOptions",
+    "laneway_wire::queues::ReceiveResults",
+    "laneway_wire::queues::RedriveRequest",
+    "laneway_wire::queues::SendMessage",
+    "laneway_wire::queues::SendRequest",
+    "laneway_wire::queues::SubscriptionPage",
+    "laneway_wire::queues::SubscriptionRequest",
+    "laneway_wire::queues::WithOnExhausted",
+];
 
 /// The previous release's listing, which takes minutes to compute. Delete it after a change to [`Listing`].
 const RECORD: &str = "crates/xtask/released-api.json.gz";
@@ -73,17 +122,19 @@ fn list(root: &Path) -> Result<Listing> {
 
 fn compare(old: &Listing, new: &Listing, removed: &[&str]) -> Vec<String> {
     let mut problems = Vec::new();
-    let gone: Vec<_> = missing(&old.items, &new.items).collect();
-    for item in &gone {
-        if !removed.iter().any(|name| belongs_to(item, name)) {
+    for item in missing(&old.items, &new.items) {
+        if !removed
+            .iter()
+            .any(|path| is_at(item, path) || is_impl_of(item, path))
+        {
             problems.push(format!("removed or changed: {item}"));
         }
     }
-    for name in removed {
-        let is_gone = gone.iter().any(|item| belongs_to(item, name));
-        if !is_gone || new.items.iter().any(|item| belongs_to(item, name)) {
+    for path in removed {
+        let has_it = |listing: &Listing| listing.items.iter().any(|item| is_at(item, path));
+        if !has_it(old) || has_it(new) {
             problems.push(format!(
-                "listed as removed, but still there or never released: {name}"
+                "listed as removed, but still there or never released: {path}"
             ));
         }
     }
@@ -99,19 +150,24 @@ fn compare(old: &Listing, new: &Listing, removed: &[&str]) -> Vec<String> {
     problems
 }
 
-/// Whether `item` is the type or method at `path`, one of its members, or a conversion from it. A function or
-/// field that merely uses the type does not belong to it.
-fn belongs_to(item: &str, path: &str) -> bool {
-    let subject = if item.starts_with("impl") || item.contains("::from(") {
-        item
-    } else {
-        let head = item.split_once('(').map_or(item, |(head, _)| head);
-        head.split_once(": ").map_or(head, |(head, _)| head)
+/// Whether `item` is the type or method at `path`, or one of its members. One that only uses the type is not.
+fn is_at(item: &str, path: &str) -> bool {
+    let head = item.split_once('(').map_or(item, |(head, _)| head);
+    let head = head.split_once(": ").map_or(head, |(head, _)| head);
+    !item.starts_with("impl") && mentions(head, path)
+}
+
+/// Whether `item` is an impl or conversion of the type at `path`. Those name it without its module.
+fn is_impl_of(item: &str, path: &str) -> bool {
+    let (Some((owner, _)), Some((_, name))) = (path.split_once("::"), path.rsplit_once("::")) else {
+        return false;
     };
+    (item.starts_with("impl") || item.contains("::from(")) && mentions(item, &format!("{owner}::{name}"))
+}
+
+fn mentions(text: &str, path: &str) -> bool {
     let continues_name = |c: char| c.is_alphanumeric() || c == '_';
-    let segment = format!("::{path}");
-    subject
-        .split(&segment)
+    text.split(path)
         .skip(1)
         .any(|rest| !rest.starts_with(continues_name))
 }
@@ -227,21 +283,25 @@ mod tests {
             items: items.iter().map(ToString::to_string).collect(),
             ..Listing::default()
         };
-        let (user, other) = ("pub fn x::Client::get(&self) -> x::Old", "pub struct x::Older");
+        let (user, other) = ("pub fn x::Client::get(&self) -> x::Old", "pub struct x::m::Older");
         let own = [
-            "pub struct x::Old",
-            "pub x::Old::id: u8",
+            "pub struct x::m::Old",
+            "pub x::m::Old::id: u8",
             "impl Clone for x::Old",
             "pub fn x::New::from(x::Old) -> Self",
         ];
         let old = listing(&[&own[..], &[user, other]].concat());
-        let both = ["Old", "Client::get"];
+        let both = ["x::m::Old", "x::Client::get"];
         for (kept, removed, expected) in [
             (&[other][..], &both[..], ""),
-            (&[other], &["Old"], "removed or changed: pub fn x::Client::get"),
-            (&[], &both, "removed or changed: pub struct x::Older"),
-            (&[other, own[0]], &both, "never released: Old"),
-            (&[other], &["Old", "Client::get", "Typo"], "never released: Typo"),
+            (&[other], &both[..1], "removed or changed: pub fn x::Client::get"),
+            (&[], &both, "removed or changed: pub struct x::m::Older"),
+            (&[other, own[0]], &both, "never released: x::m::Old"),
+            (
+                &[other],
+                &[both[0], both[1], "x::Typo"],
+                "never released: x::Typo",
+            ),
         ] {
             let problems = compare(&old, &listing(kept), removed);
             assert_eq!(problems.len(), usize::from(!expected.is_empty()), "{problems:?}");

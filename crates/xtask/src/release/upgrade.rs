@@ -1,5 +1,6 @@
 //! Checks this tree against the previous release: a rolling upgrade, and that release's own outside checks.
 
+mod accepted;
 mod ctl;
 mod failures;
 mod guides;
@@ -15,15 +16,11 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 
+use self::accepted::ACCEPTED;
 use crate::broker::scratch;
 use crate::release::{self, PREVIOUS_VERSION};
 use crate::repo::{self, run, say};
 use crate::walkthrough;
-
-/// The differences that are no faults: they correct a wrong result, close a security hole, or change only
-/// internals that an old test relies on. Each has the check that finds it, the name under which it is
-/// reported, and the reason. A new release starts with an empty list.
-const ACCEPTED: &[(Check, &str, &str)] = &[];
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
 const PAGES: [&str; 8] = [
@@ -121,14 +118,20 @@ pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
 }
 
 /// The differences that are not accepted, and the accepted ones that did not occur.
-fn unexplained(check: Check, differences: &[String], accepted: &[(Check, &str, &str)]) -> Vec<String> {
+fn unexplained(check: Check, differences: &[String], accepted: &[(Check, &str, &[&str])]) -> Vec<String> {
     let mut faults = differences.to_vec();
-    for (_, name, reason) in accepted.iter().filter(|(of, ..)| *of == check) {
-        if differences.iter().any(|difference| difference == name) {
-            say(format_args!("{name} differs on purpose: {reason}"));
-            faults.retain(|fault| fault != name);
-        } else {
-            faults.push(format!("{name} is listed as accepted, and does not differ"));
+    for (_, reason, names) in accepted.iter().filter(|(of, ..)| *of == check) {
+        for name in *names {
+            let matches = |found: &String| match name.strip_suffix('*') {
+                Some(start) => found.starts_with(start),
+                None => found == name,
+            };
+            if differences.iter().any(matches) {
+                say(format_args!("{name} differs on purpose: {reason}"));
+                faults.retain(|fault| !matches(fault));
+            } else {
+                faults.push(format!("{name} is listed as accepted, and does not differ"));
+            }
         }
     }
     faults
@@ -174,11 +177,10 @@ mod tests {
     #[test]
     fn entry_accepts_only_its_own_difference_and_must_occur() {
         let accepted = [
-            (Check::Manual, "a.md:1", "it was wrong"),
-            (Check::Manual, "a.md:2", "it was wrong"),
-            (Check::Ctl, "a.md:10", "it was wrong"),
+            (Check::Manual, "it was wrong", &["a.md:1", "a.md:2", "b.md:*"][..]),
+            (Check::Ctl, "it was wrong", &["a.md:10"]),
         ];
-        let differences = ["a.md:1", "a.md:10"].map(str::to_owned);
+        let differences = ["a.md:1", "a.md:10", "b.md:1", "b.md:2"].map(str::to_owned);
         assert_eq!(
             unexplained(Check::Manual, &differences, &accepted),
             ["a.md:10", "a.md:2 is listed as accepted, and does not differ"]

@@ -20,10 +20,8 @@ const OLD_DATA: &[&str] = &[
 
 /// The starts of the further paths that may compare a level with the floor, because they enforce it.
 const MECHANISM: &[&str] = &[
-    "crates/laneway-node/src/level_file.rs",
     "crates/laneway-node/src/routing/features",
     "crates/laneway-replica/src/level.rs",
-    "crates/laneway-server/src/config/check.rs",
 ];
 
 const FLOOR: &str = "FeatureLevel::FLOOR";

@@ -33,6 +33,7 @@ pub(super) fn compare(binary: &Path) -> Result<Vec<String>> {
         let root = scratch("upgrade-guides")?;
         release::unpack(&root)?;
         if age == "new" {
+            suites::patch_tests(&root)?;
             suites::copy_library(&root, PYTHON, &["pyproject.toml"])?;
             suites::copy_library(&root, TYPESCRIPT, &suites::TYPESCRIPT_MANIFESTS)?;
         }

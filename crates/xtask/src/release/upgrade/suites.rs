@@ -21,8 +21,7 @@ use crate::repo::{self, run};
 const RUST_TESTS: &str = "crates/laneway-server/tests/it";
 const RUST_PREFIX: &str = "library";
 const RUST_HELPERS: [&str; 3] = ["ctl_lanes.rs", "http.rs", "proxy.rs"];
-/// Replaces the calls of removed methods, as the changelog tells a user to.
-const RUST_STEPS: &str = "crates/xtask/src/release/upgrade/rust-steps.patch";
+const PATCH: &str = "crates/xtask/src/release/upgrade/old-tests.patch";
 
 pub(super) const TYPESCRIPT_MANIFESTS: [&str; 3] = ["package.json", "package-lock.json", "tsconfig.json"];
 
@@ -80,12 +79,7 @@ pub(super) fn node_tests(root: &Path, files: &[impl Display], binary: &Path) -> 
 pub(super) fn rust() -> Result<Vec<String>> {
     let root = scratch("upgrade-rust")?;
     release::unpack(&root)?;
-    // Inside our repository, git would skip every path of the patch in silence.
-    run(Command::new("git")
-        .args(["apply", "--allow-empty"])
-        .arg(repo::root().join(RUST_STEPS))
-        .env("GIT_DIR", root.join("no-repository"))
-        .current_dir(&root))?;
+    patch_tests(&root)?;
     let folder = root.join(RUST_TESTS);
     let files = file_names(&folder, |name| {
         name.starts_with(RUST_PREFIX) || RUST_HELPERS.contains(&name)
@@ -112,10 +106,21 @@ pub(super) fn rust() -> Result<Vec<String>> {
 fn tree_with_current_libraries() -> Result<PathBuf> {
     let root = scratch("upgrade-suites")?;
     release::unpack(&root)?;
+    patch_tests(&root)?;
     fs::remove_dir_all(root.join(PYTHON).join("src"))?;
     copy_library(&root, TYPESCRIPT, &TYPESCRIPT_MANIFESTS)?;
     build_typescript(&root)?;
     Ok(root)
+}
+
+/// Fits the tests under `root` to what today's libraries have moved or removed on purpose.
+pub(super) fn patch_tests(root: &Path) -> Result<()> {
+    run(Command::new("git")
+        .args(["apply", "--allow-empty", "--unidiff-zero"])
+        .arg(repo::root().join(PATCH))
+        // Inside our repository, git would skip every path of the patch in silence.
+        .env("GIT_DIR", root.join("no-repository"))
+        .current_dir(root))
 }
 
 /// Replaces a library under `root` with today's, and leaves its tests alone.

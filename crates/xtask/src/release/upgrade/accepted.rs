@@ -1,0 +1,129 @@
+//! The differences from the previous release that are no faults: they correct a wrong result, close a
+//! security hole, have their step in the changelog, or change only internals that an old test relies on.
+
+use super::Check;
+
+/// The check that finds some differences, their reason, and the names under which they are reported. A final
+/// `*` stands for any ending. A new release starts with an empty list.
+pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
+    (
+        Check::Python,
+        "it plays a broker from before 0.9",
+        &[
+            "test_celery.py::test_a_chord_polls_for_a_missing_member_only_on*",
+            "test_celery_results.py::test_a_wait_gets_a_later_result_also_from_an_older_broker[40*",
+            "test_failures.py::test_a_failure_is_reported_when_the_broker_refuses_its_details[standard-400]",
+            "test_fates.py::test_case[the tenth delivery of an unknown job is its last]",
+            "test_fates.py::test_case[without a dead-letter queue a requested dead letter is retried]",
+            "test_fates.py::test_case[without a dead-letter queue a spent job is retried]",
+            "test_guest.py::test_cluster_without_bursts_*",
+            "test_guest.py::test_put_leaves_a_schedule_paused[True]",
+            "test_job_log.py::test_a_broker_without_the_hint_gets_no_log",
+            "test_job_prefetch.py::test_an_older_cluster_takes_over",
+            "test_job_prefetch.py::test_each_result_is_stored_and_logged[400]",
+            "test_job_queues.py::test_an_older_broker_*",
+            "test_long_jobs.py::test_an_older_broker_*",
+            "test_named_jobs.py::test_an_option_that_the_broker_does_not_know_*",
+            "test_named_jobs.py::test_below_level_5_*",
+            "test_named_jobs.py::test_listing_jobs_on_an_older_broker_*",
+        ],
+    ),
+    (
+        Check::Python,
+        "it plays a Celery client of 0.5",
+        &[
+            "test_celery_results.py::test_a_client_of_release_0_5_*",
+            "test_celery_transport.py::test_a_new_worker_discards_revoked_*",
+        ],
+    ),
+    (
+        Check::Python,
+        "a Django job no longer leaves its session's state to the next",
+        &[
+            "test_django.py::test_jobs_go_on_after_the_database_restarts",
+            "test_django_ownership.py::test_a_setting_whose_earlier_value_*",
+        ],
+    ),
+    (
+        Check::Python,
+        "the old contracts name private modules that have moved",
+        &[
+            "test_imports.py::test_the_import_contracts_hold",
+        ],
+    ),
+    (
+        Check::Python,
+        "retention deletes no job, so the worker does not warn of it",
+        &[
+            "test_job_queues.py::test_an_existing_queue_stays_as_it_is_*",
+        ],
+    ),
+    (
+        Check::Python,
+        "an error no longer quotes a value",
+        &[
+            "test_values.py::test_an_argument_that_loses_its_type_or_a_part_is_logged_once[Note-value11-*",
+        ],
+    ),
+    (
+        Check::Python,
+        "a job with a group or key no longer overlaps its retry",
+        &[
+            "test_worker_rules.py::test_a_call_that_hangs_is_logged_and_retried[retry]",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "it plays a broker from before 0.9",
+        &[
+            "a broker without the hints gets no new field and no watch",
+            "a cluster that refuses a delay gets a plain release",
+            "a cluster that rejects bursts with *",
+            "a send creates a queue that keeps its jobs, as far as*",
+            "an older broker gives a clear error",
+            "put leaves a schedule paused on the old broker",
+            "what an older broker does not know asks for an upgrade",
+            "with a broker of release 0.4, *",
+            "without a dead-letter queue a requested dead letter is*",
+            "without a dead-letter queue a spent job is retried",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "a bigint can always be sent, and no integer is rounded",
+        &[
+            "JSON that is too deep for the exact parser still*",
+            "a job cannot read an integer that would change",
+            "a job runs with a Buffer that it restores, and with a*",
+            "a payload must be JSON, and is copied when it is sent",
+            "a value that the broker cannot take dead-letters only*",
+            "an integer beyond 2^53 is exact with bigints, *",
+            "cjs: the worker command serves the jobs of a bundle",
+            "esm: the worker command serves the jobs of a bundle",
+            "fifo: values that JSON would lose are rejected",
+            "lane: values that JSON would lose are rejected",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "retention deletes no job, so the worker does not warn of it",
+        &[
+            "an existing queue stays as it is, and its worker warns*",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "an error no longer quotes a value",
+        &[
+            "a schema checks the arguments at the sender and at the*",
+            "another service's job is sent with its checks, *",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "a job with a group or key no longer overlaps its retry",
+        &[
+            "by default, a handler that ignores its timeout is*",
+        ],
+    ),
+];
