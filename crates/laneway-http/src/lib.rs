@@ -26,6 +26,7 @@ mod gateway;
 mod history;
 mod inspect;
 mod job_state;
+mod jobs;
 mod json;
 mod kinds;
 mod names;
@@ -41,7 +42,6 @@ mod sqs;
 mod stamp;
 mod topics;
 mod warning;
-mod workflows;
 
 pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
 pub use aws::aws_actions;

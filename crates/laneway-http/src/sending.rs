@@ -7,6 +7,7 @@ use laneway_node::internal::jobs::{JobId, JobRef, JobRequest, JobRetry};
 use laneway_node::internal::{Controls, Due, Outgoing, Unique};
 use laneway_node::messages::{Attribute, Backoff, MessageId, Messages, NewMessage, RetryPolicy};
 use laneway_wire::queues as wire;
+use laneway_node::jobs::Jobs;
 
 use crate::error::ApiError;
 use crate::names::quoted;
@@ -80,7 +81,7 @@ fn chosen_id(text: &str, is_job: bool) -> Result<u128, String> {
 /// A project's queues share the chosen ids. So a key that is limited to some queues may not reuse the id of a
 /// job in another, whose readers could then get the new job's result.
 pub(crate) async fn check_chosen_ids(
-    messages: &Messages,
+    jobs: &Jobs,
     caller: &Principal,
     ids: Vec<u128>,
 ) -> Result<(), ApiError> {
@@ -89,7 +90,7 @@ pub(crate) async fn check_chosen_ids(
     }
     let mut checks = Vec::new();
     for id in ids {
-        let job = messages.job(
+        let job = jobs.job(
             caller.project(),
             JobRef::Chosen(id),
             0,

@@ -40,11 +40,11 @@ pub use crate::lanes::reports::page::Page;
 pub use crate::lanes::reports::queues::QueuePage;
 pub use crate::messages::controls::groups::GroupCounts;
 pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
-pub use crate::messages::jobs::context::Delivered;
 pub use crate::messages::mapped::map_payloads;
 pub use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
 pub use crate::messages::peek::PeekFilter;
 pub use crate::messages::receive::ReceiveMode;
+pub use crate::messages::records::context::Delivered;
 pub use crate::messages::rollups::store::{Gap, Window};
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
@@ -120,26 +120,26 @@ pub mod jobs {
     pub use laneway_core::internal::controls::NOT_DUE;
     pub use laneway_core::internal::jobs::*;
 
+    pub use crate::jobs::actions::{JobAction, MatchedJobs};
+    pub use crate::jobs::arguments::ArgumentsPart;
+    pub use crate::jobs::delete::DeletedBatch;
+    pub use crate::jobs::find::JobLabel;
+    pub use crate::jobs::lists::append::NewEntries;
+    pub use crate::jobs::lists::cursor::EventId;
+    pub use crate::jobs::lists::follow::{Follower, JobEvent};
+    pub use crate::jobs::lists::memos::Memo;
+    pub use crate::jobs::lists::{Entry, Run, Span};
+    pub use crate::jobs::select::{JobSelection, SelectedJobs};
+    pub use crate::jobs::states::CountedJobs;
     pub use crate::messages::history::{FailingName, JobFigures};
-    pub use crate::messages::jobs::actions::{JobAction, MatchedJobs};
-    pub use crate::messages::jobs::arguments::ArgumentsPart;
-    pub use crate::messages::jobs::context::JobContext;
-    pub use crate::messages::jobs::delete::DeletedBatch;
-    pub use crate::messages::jobs::failures::{Failures, FrequentError};
-    pub use crate::messages::jobs::find::JobLabel;
-    pub use crate::messages::jobs::lists::append::NewEntries;
-    pub use crate::messages::jobs::lists::cursor::EventId;
-    pub use crate::messages::jobs::lists::follow::{Follower, JobEvent};
-    pub use crate::messages::jobs::lists::memos::Memo;
-    pub use crate::messages::jobs::lists::{Entry, Run, Span};
-    pub use crate::messages::jobs::log::{JobLog, LogLine};
-    pub use crate::messages::jobs::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
-    pub use crate::messages::jobs::records::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
-    pub use crate::messages::jobs::select::{JobSelection, SelectedJobs};
-    pub use crate::messages::jobs::settling::Extras;
-    pub use crate::messages::jobs::states::CountedJobs;
-    pub use crate::messages::jobs::store_logs::DeliveryLog;
     pub use crate::messages::outgoing::{JobRequest, NAME_ATTRIBUTE, name_in};
+    pub use crate::messages::records::context::JobContext;
+    pub use crate::messages::records::failures::{Failures, FrequentError};
+    pub use crate::messages::records::log::{JobLog, LogLine};
+    pub use crate::messages::records::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
+    pub use crate::messages::records::read::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+    pub use crate::messages::records::settling::Extras;
+    pub use crate::messages::records::store_logs::DeliveryLog;
 }
 
 /// Workflows and their steps.
@@ -148,8 +148,8 @@ pub mod workflows {
         Member, Plan, StepCounts, StepPlan, StepState, When, Workflow, WorkflowId, WorkflowState,
     };
 
-    pub use crate::messages::workflows::create::{StepJob, StepRequest, WorkflowRequest};
-    pub use crate::messages::workflows::read::WorkflowStatus;
+    pub use crate::jobs::workflows::create::{StepJob, StepRequest, WorkflowRequest};
+    pub use crate::jobs::workflows::read::WorkflowStatus;
 }
 
 #[cfg(any(test, feature = "test-util"))]

@@ -8,6 +8,7 @@
 //! - `dead_letters`: searches and bulk tasks on dead letters of every kind.
 //! - `state`: the store for KV, locks, timers and streams.
 //! - `transactions`: atomic changes to queues and state, across partitions.
+//! - [`jobs`]: jobs and workflows, which are built on message queues.
 //! - `lanes`: lane queues.
 //! - [`messages`]: message queues.
 //! - `encryption` and [`access`]: payload keys; API keys and the audit trail.
@@ -44,6 +45,7 @@ mod hash;
 mod identity;
 pub mod inspect;
 pub mod internal;
+pub mod jobs;
 mod lanes;
 mod level_file;
 mod local_node;

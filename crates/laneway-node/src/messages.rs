@@ -6,42 +6,42 @@
 
 mod adapter;
 mod attempt;
-mod by_partition;
+pub(crate) mod by_partition;
 pub(crate) mod consumer;
 pub(crate) mod controls;
 pub(crate) mod counts;
 mod dead_letter;
 pub(crate) mod deferred;
 pub(crate) mod dev;
-mod error;
+pub(crate) mod error;
 mod failures;
 pub(crate) mod find;
 pub(crate) mod find_task;
 pub(crate) mod head;
 mod header;
 pub(crate) mod history;
-mod idempotency;
+pub(crate) mod idempotency;
 mod implicit_queues;
-pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod lease;
 pub(crate) mod lookup;
 pub(crate) mod mapped;
 pub(crate) mod outgoing;
-mod payloads;
+pub(crate) mod payloads;
 pub(crate) mod peek;
 pub(crate) mod peek_scan;
-mod placement;
+pub(crate) mod placement;
 mod purge_waiting;
 pub(crate) mod queue_expiry;
 mod queues;
 mod realm_format;
 pub(crate) mod receive;
+pub(crate) mod records;
 pub(crate) mod redrive;
 mod reject;
 pub(crate) mod retention;
 pub(crate) mod rollups;
-mod routed;
+pub(crate) mod routed;
 mod sealing;
 pub(crate) mod send;
 mod send_order;
@@ -56,9 +56,8 @@ pub(crate) mod traffic;
 pub(crate) mod transaction;
 mod transfer;
 mod types;
-mod upkeep;
-mod validate;
-pub(crate) mod workflows;
+pub(crate) mod upkeep;
+pub(crate) mod validate;
 
 pub use error::{Error, ErrorCode, SettleError};
 pub use laneway_core::ids::MessageId;
@@ -107,10 +106,9 @@ pub struct Messages {
     usage: Arc<queue_expiry::Usage>,
     redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
-    parked: Arc<workflows::list::Parked>,
     held_back: Arc<controls::held_back::ByPartition>,
-    names: Arc<jobs::names::Names>,
-    grouped_projects: Arc<parking_lot::Mutex<jobs::find::GroupedProjects>>,
+    names: Arc<records::names::Names>,
+    grouped_projects: Arc<parking_lot::Mutex<records::repeats::GroupedProjects>>,
     rollups: Arc<rollups::exchange::Rollups>,
     turns: Arc<parking_lot::Mutex<sticky::Turns>>,
     pub(crate) traffic: Arc<traffic::Traffic>,
@@ -142,7 +140,6 @@ impl Messages {
             peeks: Arc::default(),
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
-            parked: Arc::default(),
             held_back: Arc::default(),
             names: Arc::default(),
             grouped_projects: Arc::default(),
@@ -154,9 +151,6 @@ impl Messages {
 
     pub(crate) fn spawn_tasks(&self, runner: &Runner, access: &Access) {
         let replicas = &self.replicas;
-        runner.on_partition_leaders(Task::MessageUpkeep, replicas, self, |owner, partition| {
-            Box::pin(upkeep::round(owner, partition))
-        });
         runner.on_partition_leaders(Task::ScheduledMessages, replicas, self, |owner, partition| {
             Box::pin(controls::scheduled::round(owner, partition))
         });
@@ -180,7 +174,7 @@ impl Messages {
     }
 
     /// Reads this node's replica of the catalog, which may lag.
-    fn catalog<T>(&self, read: impl FnOnce(&MessageCatalog) -> T) -> T {
+    pub(crate) fn catalog<T>(&self, read: impl FnOnce(&MessageCatalog) -> T) -> T {
         read(self.replicas.catalog.machine().messages())
     }
 }

@@ -42,6 +42,7 @@ use crate::dead_letters::DeadLetters;
 use crate::encryption::Keyring;
 use crate::growth::Growth;
 use crate::inspect::Inspector;
+use crate::jobs::Jobs;
 use crate::lanes::Lanes;
 use crate::lanes::controls::LaneControls;
 use crate::messages::Messages;
@@ -79,6 +80,7 @@ pub(crate) struct Inner {
     archive: Arc<Archiving>,
     keyring: Arc<Keyring>,
     pub(crate) messages: Arc<Messages>,
+    jobs: Jobs,
     schedules: Schedules,
     /// Where replicas keep them, if they do.
     journals: Option<Arc<dyn Vfs>>,
@@ -174,6 +176,11 @@ impl Node {
         &self.inner.messages
     }
 
+    /// Jobs and workflows.
+    pub fn jobs(&self) -> &Jobs {
+        &self.inner.jobs
+    }
+
     /// Replicated metadata of protocol adapters.
     pub fn registry(&self) -> Registry {
         Registry {
@@ -199,6 +206,7 @@ impl Node {
         inner.lanes.spawn_tasks(runner);
         self.lane_controls().spawn_tasks(runner);
         inner.messages.spawn_tasks(runner, &inner.access);
+        inner.jobs.spawn_tasks(runner);
         runner.spawn(Task::Schedules, self, |node| {
             node.schedules().clone().run(node.background().clone())
         });

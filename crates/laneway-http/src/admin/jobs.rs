@@ -6,6 +6,7 @@ use laneway_node::access::{Permission, Principal};
 use laneway_node::internal::Flag;
 use laneway_node::internal::jobs::OUTCOMES;
 use laneway_node::messages::{Error, Messages, Queue};
+use laneway_node::jobs::Jobs;
 
 use crate::exposition::{Page, Value};
 use crate::job_state::job_state;
@@ -75,9 +76,9 @@ pub(super) fn throttled(page: &mut Page, messages: &Messages, caller: &Principal
 }
 
 #[rustfmt::skip]
-pub(super) fn workflows(page: &mut Page, messages: &Messages) {
+pub(super) fn workflows(page: &mut Page, jobs: &Jobs) {
     page.add_all(&[], &[
-        ("workflows_parked", messages.parked_workflows(), "Workflows that wait for a dead letter's replay, in the partitions that this node leads."),
+        ("workflows_parked", jobs.parked_workflows(), "Workflows that wait for a dead letter's replay, in the partitions that this node leads."),
     ]);
 }
 

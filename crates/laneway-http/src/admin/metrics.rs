@@ -96,7 +96,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::schedule_totals(&mut page, &gateway.node);
     super::jobs::throttled(&mut page, gateway.node.message_queues(), gateway.principal());
     super::jobs::ended(&mut page, gateway.node.message_queues(), gateway.principal());
-    super::jobs::workflows(&mut page, gateway.node.message_queues());
+    super::jobs::workflows(&mut page, gateway.node.jobs());
     if scrape.totals_known {
         series::message_totals(&mut page, &scrape.metrics);
     }

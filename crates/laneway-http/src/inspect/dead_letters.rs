@@ -111,7 +111,7 @@ async fn job_labels(call: &Call, subjects: &[Option<FailureSubject>]) -> Vec<Job
     let mut labels = Vec::with_capacity(subjects.len());
     for subject in subjects {
         labels.push(match subject {
-            Some(FailureSubject::Message(at)) => call.messages().job_label(*at).await.unwrap_or_default(),
+            Some(FailureSubject::Message(at)) => call.jobs().job_label(*at).await.unwrap_or_default(),
             _ => JobLabel::default(),
         });
     }

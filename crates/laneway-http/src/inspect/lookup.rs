@@ -127,7 +127,7 @@ async fn respond(call: &Call, scope: Scope<'_>, id: &str) -> Result<Response, Ap
     let is_message = matches!(found.content, Content::Message(..));
     add_content(&mut body, found.content, call.messages().attribute_prefix());
     if is_message {
-        let label = call.messages().job_label(found.position).await?;
+        let label = call.jobs().job_label(found.position).await?;
         body.job_id = label.id.map(|id| id.to_string());
         body.job_name = body.attributes.get(NAME_ATTRIBUTE).cloned();
     }

@@ -36,7 +36,7 @@ impl AnyId {
         }
         let Some(job) = self.job else { return Ok(None) };
         let (project, never) = (call.caller().project(), Box::pin(std::future::pending()));
-        match call.messages().job(project, job, 0, never).await {
+        match call.jobs().job(project, job, 0, never).await {
             Ok(status) => find(status.job.record.message).await,
             Err(error) if error.class == ErrorClass::NotFound => Ok(None),
             Err(error) => Err(error.into()),

@@ -22,7 +22,7 @@ pub(crate) async fn append(gateway: Gateway, request: Request) -> Result<Respons
     let queue = call.queue().await?;
     let items = receipts.into_iter().map(new_entries);
     let items = items.collect::<Result<Vec<_>, _>>()?;
-    let outcomes = call.messages().append(&queue, &items).await?;
+    let outcomes = call.jobs().append(&queue, &items).await?;
     let results = results(&call, echoes(items.iter().map(|item| &item.receipt)), outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
 }
@@ -55,7 +55,7 @@ pub(crate) async fn memos(gateway: Gateway, request: Request) -> Result<Response
     let wire::MemosRequest { receipt, cursor, .. } = call.body()?;
     let queue = call.queue().await?;
     let page = call
-        .messages()
+        .jobs()
         .memos_of_delivery(&queue, &receipt, cursor.as_deref());
     let (page, mut body) = (page.await?, wire::MemoPage::default());
     for stored in page.items {

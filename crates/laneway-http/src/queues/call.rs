@@ -12,6 +12,7 @@ use laneway_wire::queues::{
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use laneway_node::jobs::Jobs;
 
 use crate::error::ApiError;
 use crate::gateway::body::Received;
@@ -85,6 +86,10 @@ impl Call {
             parts,
             body,
         })
+    }
+
+    pub(crate) fn jobs(&self) -> &Jobs {
+        self.gateway.node.jobs()
     }
 
     pub(crate) fn messages(&self) -> &Messages {

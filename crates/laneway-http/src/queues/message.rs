@@ -40,7 +40,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     map_payloads(&mut messages, |outgoing| &mut outgoing.message.body);
     let ids = Vec::from_iter(messages.iter().filter_map(|outgoing| outgoing.job.chosen_id));
     if !ids.is_empty() {
-        Box::pin(check_chosen_ids(call.messages(), call.caller(), ids)).await?;
+        Box::pin(check_chosen_ids(call.jobs(), call.caller(), ids)).await?;
     }
     let weight = Messages::send_weight(&messages);
     let has_jobs = messages.iter().any(|outgoing| outgoing.keep_seconds.is_some());

@@ -150,7 +150,7 @@ pub(crate) async fn watch(gateway: Gateway, request: Request) -> Result<Response
     let queue = call.queue().await?;
     let (seconds, stop) = (wait_time.unwrap_or(WATCH_SECONDS_DEFAULT), call.gateway.closing());
     let ended = call
-        .messages()
+        .jobs()
         .watch(&queue, &receipts, seconds, Box::pin(stop))
         .await?;
     let mut response = wire::WatchResponse::default();

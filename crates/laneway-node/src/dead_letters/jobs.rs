@@ -7,10 +7,11 @@ use futures_util::future::join_all;
 use super::messages::{ResolveLetters, letter_id};
 use super::{DeadLetters, Kind};
 use crate::api::triage::Action;
+use crate::jobs::actions::{JobAction, MatchedJobs, Target};
 use crate::messages::Messages;
-use crate::messages::jobs::actions::{JobAction, MatchedJobs, Target};
-use crate::messages::jobs::errors::failed;
-use crate::messages::jobs::records::Response;
+use crate::messages::error::failed;
+use crate::messages::records::read::Response;
+use crate::jobs::Jobs;
 
 /// Each lane's replay holds a log entry's worth of payloads.
 const CONCURRENT_LANES_MAX: usize = 4;
@@ -19,7 +20,7 @@ impl DeadLetters {
     /// Adds the jobs that it replayed to `done`, also if it then fails.
     pub fn replay_jobs<'a>(
         &'a self,
-        messages: &'a Messages,
+        owner: &'a Jobs,
         jobs: &'a MatchedJobs,
         done: &'a mut u64,
     ) -> Response<'a, ()> {
@@ -33,7 +34,7 @@ impl DeadLetters {
                 let mut replays = Vec::new();
                 for targets in lanes {
                     let replay = move || self.replay_lane(targets);
-                    replays.push(messages.count_changes(JobAction::Replay, targets.clone(), replay));
+                    replays.push(owner.count_changes(JobAction::Replay, targets.clone(), replay));
                 }
                 let results = join_all(replays).await;
                 *done += results.iter().flatten().sum::<u64>();

@@ -17,8 +17,8 @@ use super::filter::Predicate;
 use super::{DeadLetters, Found, Holder, Kind, Page, Stepped};
 use crate::api::triage::{Action, Letter, LetterId, preview};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::messages::jobs::restore::Restoration;
 use crate::messages::leader::Leader;
+use crate::messages::records::restore::Restoration;
 use crate::messages::{
     Error, MOVE_BYTES_MAX, Queue, RealmFormat, Stored, is_idle, is_sealed_body, message_bytes,
 };

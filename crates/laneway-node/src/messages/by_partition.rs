@@ -12,13 +12,13 @@ use super::leader::Indexed;
 use super::{Error, Messages, SettleError};
 use crate::routing::Route;
 
-pub(super) type Results = Vec<Result<(), SettleError>>;
+pub(crate) type Results = Vec<Result<(), SettleError>>;
 
 /// Receipts, each with its index in the request.
-pub(super) type Part = Vec<Indexed>;
+pub(crate) type Part = Vec<Indexed>;
 
 /// A result for each receipt of a part. `None` if the partition was split, and the part must be routed again.
-pub(super) type PartReply = Option<Result<Results, Error>>;
+pub(crate) type PartReply = Option<Result<Results, Error>>;
 
 impl Messages {
     /// Like [`Self::by_partition`], for commands whose reply is `Settled`.
@@ -35,7 +35,7 @@ impl Messages {
 
     /// Makes up to `calls_max` calls at a time, and writes their results into `all`. It fails as a whole only
     /// if every call does.
-    pub(super) async fn by_partition<F: Future<Output = PartReply>>(
+    pub(crate) async fn by_partition<F: Future<Output = PartReply>>(
         &self,
         mut all: Results,
         receipts: &[Indexed],

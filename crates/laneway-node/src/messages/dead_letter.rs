@@ -11,7 +11,7 @@ use laneway_core::messages::{
 use laneway_replica::spans::Stage;
 use tracing::info;
 
-use super::jobs::errors::failed;
+use super::error::failed;
 use super::leader::Leader;
 use super::payloads::MOVE_BYTES_MAX;
 use super::{DeadLetterInfo, Messages, Queue, Stored};

@@ -96,16 +96,16 @@ impl Error {
         }
     }
 
-    pub(super) fn invalid(message: impl fmt::Display) -> Self {
+    pub(crate) fn invalid(message: impl fmt::Display) -> Self {
         Self::new(ErrorCode::InvalidRequest, message)
     }
 
-    pub(super) fn invalid_cursor() -> Self {
+    pub(crate) fn invalid_cursor() -> Self {
         Self::invalid("cursor must be the nextCursor of an earlier page")
     }
 
     /// For a reply other than the one that the command gives on success.
-    pub(super) fn of_reply(reply: &MessageReply) -> Self {
+    pub(crate) fn of_reply(reply: &MessageReply) -> Self {
         match reply {
             MessageReply::Rejected(rejection) => (*rejection).into(),
             other => unexpected(other).into(),
@@ -209,5 +209,14 @@ impl From<SettleError> for Error {
             SettleError::Rejected(_) => Self::new(ErrorCode::ReceiptExpired, error),
             SettleError::Failed(error) => error,
         }
+    }
+}
+
+/// For a request about jobs, whose errors have more codes than [`ErrorCode`].
+pub(crate) fn failed(Error { code, message }: Error) -> RequestError {
+    RequestError {
+        class: code.class(),
+        code: code.as_str(),
+        message,
     }
 }

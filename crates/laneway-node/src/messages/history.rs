@@ -11,7 +11,7 @@ use laneway_core::time::WallTime;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
-use super::jobs::names::NameCounts;
+use super::records::names::NameCounts;
 use super::rollups::store::{Cell, Gap, Key, Window};
 use super::traffic::IntervalCount;
 use super::{Messages, Queue};

@@ -20,16 +20,16 @@ const KEY_CHARS_MAX: usize = 128;
 const STICKY_MARK: &str = "laneway-slot-";
 
 /// A hash that is the same on every node and in every release.
-pub(super) fn hash128(value: &impl Serialize) -> u128 {
+pub(crate) fn hash128(value: &impl Serialize) -> u128 {
     xxh3_128(&codec::encode(value))
 }
 
-pub(super) fn hash64(value: &impl Serialize) -> u64 {
+pub(crate) fn hash64(value: &impl Serialize) -> u64 {
     xxh3_64(&codec::encode(value))
 }
 
 /// Hashes a client's key, which is unique within `scope`, and its request.
-pub(super) fn idempotency(
+pub(crate) fn idempotency(
     key: Option<&str>,
     scope: impl Serialize,
     request: &impl Serialize,
@@ -57,7 +57,7 @@ pub(super) fn index_in_key(key: &str) -> Option<u8> {
 
 impl Messages {
     /// Binds the key to its request, and returns the key under which partitions record their replies.
-    pub(super) async fn bind_key(
+    pub(crate) async fn bind_key(
         &self,
         queue: &Queue,
         idempotency: Option<Idempotency>,

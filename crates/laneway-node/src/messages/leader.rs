@@ -23,13 +23,13 @@ use crate::api::{ErrorClass, RequestError};
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
 
 /// A receipt and its index in the request.
-pub(super) type Indexed = (usize, Receipt);
+pub(crate) type Indexed = (usize, Receipt);
 
 /// A partition on the node that leads it.
 pub(crate) struct Leader<'a> {
     pub(crate) replicas: &'a Replicas,
-    pub(super) partition: &'a PartitionHandle,
-    pub(super) stores: Arc<Stores>,
+    pub(crate) partition: &'a PartitionHandle,
+    pub(crate) stores: Arc<Stores>,
 }
 
 impl<'a> Leader<'a> {
@@ -42,7 +42,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Waits until the partition has the catalog version that the gateway saw, which can take a log entry.
-    pub(super) async fn at_version(
+    pub(crate) async fn at_version(
         replicas: &'a Replicas,
         id: PartitionId,
         version: CatalogVersion,
@@ -162,7 +162,7 @@ pub(crate) struct Apply {
 }
 
 impl Apply {
-    pub(super) fn new(queue: &Queue, replay_key: Option<u128>, operation: Operation) -> Self {
+    pub(crate) fn new(queue: &Queue, replay_key: Option<u128>, operation: Operation) -> Self {
         Self {
             queue: queue.queue_id(),
             version: queue.version,
@@ -173,7 +173,7 @@ impl Apply {
     }
 
     /// Adds the bytes that the operation's blocks refer to.
-    pub(super) fn with_blob(mut self, blob: Vec<u8>) -> Self {
+    pub(crate) fn with_blob(mut self, blob: Vec<u8>) -> Self {
         self.blob = blob.into();
         super::mapped::map_payloads(std::slice::from_mut(&mut self.blob), |blob| blob);
         self
@@ -276,7 +276,7 @@ impl AtLeader for Apply {
 
 impl Messages {
     /// [`Self::apply`] in the partition that owns `slot`.
-    pub(super) async fn apply_at(&self, slot: Slot, apply: Apply) -> Result<MessageReply, Error> {
+    pub(crate) async fn apply_at(&self, slot: Slot, apply: Apply) -> Result<MessageReply, Error> {
         loop {
             let route = self.router.slots().route(slot);
             if let Some(result) = self.apply_by(route, apply.clone()).await {

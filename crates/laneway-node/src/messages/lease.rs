@@ -12,9 +12,9 @@ use laneway_replica::ready::Consumer;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::jobs::context::Delivered;
 use super::leader::Leader;
 use super::payloads::Stored;
+use super::records::context::Delivered;
 use super::{Error, ReceivedMessage, SettleAction};
 use crate::api::RequestError;
 use crate::routing::{AtLeader, RouteError, Router, Target};

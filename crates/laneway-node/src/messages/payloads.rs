@@ -123,7 +123,7 @@ impl Stored {
 }
 
 /// The range of `blob` that `write` appends.
-pub(super) fn write_block(blob: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> Block {
+pub(crate) fn write_block(blob: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> Block {
     let length = |blob: &[u8]| u32::try_from(blob.len()).expect("batches are limited to a few MiB");
     let at = length(blob);
     write(blob);
@@ -191,7 +191,7 @@ impl Leader<'_> {
         Ok(messages)
     }
 
-    pub(super) async fn on_disk<T: Send + 'static>(
+    pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         read: impl FnOnce(&PayloadStore) -> Result<T, PayloadError> + Send + 'static,
     ) -> Result<T, RequestError> {

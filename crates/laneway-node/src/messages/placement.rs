@@ -13,7 +13,7 @@ use super::idempotency::{hash64, hash128};
 
 /// All that can decide where a message goes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Keys<'a> {
+pub(crate) struct Keys<'a> {
     pub(super) group: Option<&'a str>,
     pub(super) tenant: Option<&'a str>,
     /// The job id that the sender chose.
@@ -30,7 +30,7 @@ pub(super) struct Keys<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Placement {
-    pub(super) slot: Slot,
+    pub(crate) slot: Slot,
     /// A dedup row has no room for an id, so a repeat must be able to derive it. With `None`, any seed works.
     pub(super) id_seed: Option<u128>,
     /// The message is in a standard queue, and a limit or a unique key needs it in its group's slot.
@@ -38,11 +38,11 @@ pub(super) struct Placement {
 }
 
 /// It does not depend on the queue, so that a redrive to another one keeps it.
-pub(super) fn unique_hash(group: Option<&str>, key: &str) -> u128 {
+pub(crate) fn unique_hash(group: Option<&str>, key: &str) -> u128 {
     hash128(&("unique", group, key))
 }
 
-pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
+pub(crate) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
     let group = keys.group.or(keys.tenant);
     let is_keyed = !queue.is_fifo() && group.is_some() && (queue.takes_groups() || keys.unique.is_some());
     let by_key = keys.unique.or(keys.dedup).or(keys.source);
@@ -62,7 +62,7 @@ pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
 }
 
 /// The one slot of a tenant's messages in a standard queue. Per-key limits rely on there being only one.
-pub(super) fn tenant_slot(queue: &Queue, tenant: &str) -> Slot {
+pub(crate) fn tenant_slot(queue: &Queue, tenant: &str) -> Slot {
     let hash = hash64(&(tenant, 0_u64));
     if queue.has(Flag::SharedTenantSlots) && !queue.single_slot {
         standard_slot(QueueId(hash64(&queue.project)), hash)

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::jobs::errors::failed;
+use super::error::failed;
 use super::validate::WAIT_SECONDS;
 use super::{Error, Messages, Queue};
 use crate::access::Access;

@@ -173,7 +173,7 @@ impl Messages {
 
     /// Runs a request on the queue as this node knows it, and again if the name turns out to belong to a
     /// newer queue.
-    pub(super) async fn on_queue<T, F>(
+    pub(crate) async fn on_queue<T, F>(
         &self,
         queue: &QueueRef,
         run: impl Fn(Arc<Queue>) -> F,

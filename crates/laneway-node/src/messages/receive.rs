@@ -22,9 +22,9 @@ use self::batch::{Batch, Source};
 use self::groups::split_off_other_groups;
 use super::controls::dispatch::Outcome;
 use super::idempotency::{hash128, idempotency};
-use super::jobs::context::Delivered;
-use super::jobs::settling::Extras;
 use super::lease::{Found, Lease, Probe};
+use super::records::context::Delivered;
+use super::records::settling::Extras;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
     Error, Messages, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage, SettleAction, SettleError,

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use laneway_core::internal::jobs::NackReason;
 
-use super::jobs::settling::Extras;
+use super::records::settling::Extras;
 use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
 use crate::stuck::{HeadAction, HeadState};
 

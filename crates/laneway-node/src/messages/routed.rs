@@ -15,11 +15,11 @@ use ring::digest::{SHA256, digest};
 
 use super::header::Header;
 use super::idempotency::hash128;
-use super::jobs::request::Described;
 use super::leader::Apply;
 use super::outgoing::{Accepted, Controls, Outgoing, Unique};
 use super::payloads::write_block;
 use super::placement::{Keys, Placement, place};
+use super::records::request::Described;
 use super::{DedupScope, Error, Messages, NewMessage, Queue, SentMessage, WallTime, send_order, validate};
 use crate::routing::Route;
 
@@ -261,7 +261,7 @@ fn lane_group_of<'a>(is_scheduled: bool, controls: &Controls, key: &'a str) -> C
     }
 }
 
-pub(super) fn envelope(
+pub(crate) fn envelope(
     message: &NewMessage,
     controls: &Controls,
     is_keyed: bool,

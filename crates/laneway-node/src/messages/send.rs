@@ -13,8 +13,8 @@ use laneway_replica::spans::Stage;
 use tokio::time::Instant;
 
 use super::idempotency::{hash64, idempotency, index_in_key, slot_of_key};
-use super::jobs::find::SeenIds;
 use super::outgoing::{Accepted, Controls, Outgoing};
+use super::records::repeats::SeenIds;
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime, spans};

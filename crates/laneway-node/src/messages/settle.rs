@@ -7,9 +7,9 @@ use futures_util::future::BoxFuture;
 use laneway_core::messages::{Operation, Settle};
 
 use super::idempotency::idempotency;
-use super::jobs::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
-use super::jobs::settling::{Extras, Settling};
 use super::leader::{Apply, Indexed};
+use super::records::read::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+use super::records::settling::{Extras, Settling};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
 

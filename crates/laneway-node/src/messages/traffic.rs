@@ -67,7 +67,7 @@ impl Messages {
         }
     }
 
-    pub(super) fn count_named(&self, queue: &QueueRef, sent: usize, acknowledged: usize) {
+    pub(crate) fn count_named(&self, queue: &QueueRef, sent: usize, acknowledged: usize) {
         if let Ok(queue) = self.find(queue) {
             self.count_traffic(queue.queue_id(), sent, acknowledged);
         }

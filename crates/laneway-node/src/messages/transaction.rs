@@ -11,9 +11,9 @@ use laneway_core::messages::{Rejection, SendBatch, Sent};
 use laneway_core::reply::Pushed;
 use laneway_replica::spans::Stage;
 
-use super::jobs::find::SeenIds;
 use super::leader::Leader;
 use super::outgoing::{Accepted, Outgoing};
+use super::records::repeats::SeenIds;
 use super::routed::{IdSource, Routed, batch, sizes};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, SettleError, spans};
 use crate::api::RequestError;

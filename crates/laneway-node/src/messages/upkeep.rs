@@ -1,5 +1,5 @@
 //! The background work of a partition's leader: dead-lettering, retention, trimming, the rounds of
-//! workflows, and packing the records of jobs.
+//! workflows, and making jobs dormant.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,7 +41,7 @@ const ROUNDS_PER_PASS_MAX: usize = 64;
 const EXPIRY_LANES_MAX: usize = 2_048;
 
 #[derive(Default)]
-struct Work {
+pub(crate) struct Work {
     has_queues: bool,
     /// Those that have a lane here.
     queues: u32,
@@ -60,12 +60,12 @@ struct Work {
     trim: bool,
     /// The time at which jobs or workflows needed a round, if they did.
     round: Option<WallTime>,
-    has_records: bool,
+    pub(crate) has_records: bool,
     has_low_limits: bool,
     needs_free_cancels: bool,
     keeps_jobs: bool,
     has_packable_jobs: bool,
-    parked: u64,
+    pub(crate) parked: u64,
 }
 
 impl Work {
@@ -108,65 +108,97 @@ impl Work {
     }
 }
 
-pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Result<Next, RequestError> {
-    let catalog_version = partition.catalog_version.subscribe();
-    partition.until_serving().await?;
-    let leader = Leader::new(&owner.replicas, partition)?;
-    let applied = partition.applied_index.load(Ordering::Acquire);
-    let pack_counts = partition.pack_counts()?;
-    let work = leader.query(move |tables, now| {
-        pack_counts.lock().shrink(tables);
-        Work::find(tables, now)
-    });
-    let work = work.await?;
-    owner.parked.lock().insert(partition.id, work.parked);
-    owner.count_ends(partition);
-    owner.drop_deleted(partition, &work.temporary);
-    if !work.has_queues && !work.trim && !work.has_records {
-        return Ok(Next::on_change(catalog_version));
+/// One round on a partition. `jobs::upkeep` runs it, and adds its own work.
+pub(crate) struct Pass<'a> {
+    pub(crate) leader: Leader<'a>,
+    pub(crate) work: Work,
+    /// The last failure. The next pass retries that work.
+    pub(crate) error: Option<RequestError>,
+    owner: &'a Messages,
+    partition: &'a PartitionHandle,
+    applied: u64,
+}
+
+impl<'a> Pass<'a> {
+    /// Finds the work that is due.
+    pub(crate) async fn begin(
+        owner: &'a Messages,
+        partition: &'a PartitionHandle,
+    ) -> Result<Self, RequestError> {
+        partition.until_serving().await?;
+        let leader = Leader::new(&owner.replicas, partition)?;
+        let applied = partition.applied_index.load(Ordering::Acquire);
+        let pack_counts = partition.pack_counts()?;
+        let work = leader.query(move |tables, now| {
+            pack_counts.lock().shrink(tables);
+            Work::find(tables, now)
+        });
+        let work = work.await?;
+        owner.count_ends(partition);
+        owner.drop_deleted(partition, &work.temporary);
+        Ok(Self {
+            leader,
+            work,
+            error: None,
+            owner,
+            partition,
+            applied,
+        })
     }
-    Box::pin(turn_on_rules(owner, &leader, &work)).await?;
-    // One queue's failure must not hold up the others. The next pass retries it.
-    let mut error = None;
-    for &(queue, limit) in &work.throttled {
-        owner.throttling.observe(queue, limit);
+
+    /// Whether only a new queue can bring work.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.work.has_queues && !self.work.trim && !self.work.has_records
     }
-    for &queue in &work.priorities {
-        owner.enable_priorities(queue).await;
-    }
-    for &queue in &work.superseded {
-        let supersede = leader.run(queue, Operation::Control(ControlOp::Supersede));
-        error = supersede.await.err().or(error);
-    }
-    for &(queue, cutoff) in &work.expiries {
-        error = leader.expire(queue, cutoff).await.err().or(error);
-    }
-    error = Box::pin(move_dead_letters(owner, &leader, &work)).await.or(error);
-    if work.trim {
-        error = leader
-            .propose(MessageCommand::Trim, Bytes::new())
-            .await
-            .err()
-            .or(error);
-    }
-    if let Some(now) = work.round {
-        error = leader.run_rounds(now).await.err().or(error);
-    }
-    if work.has_packable_jobs {
-        let packed = Box::pin(leader.pack_dormant(owner.dormant_policy())).await;
-        error = packed.err().or(error);
-    }
-    if work.has_records {
-        error = Box::pin(leader.store_packs()).await.err().or(error);
-    }
-    let pause = PAUSE + PAUSE_PER_QUEUE * work.queues;
-    let is_waiting = work.has_records || !work.throttled.is_empty() || !work.dead_letters.is_empty();
-    Ok(match owner.replicas.handle(partition.id) {
-        Some(handle) if !is_waiting && error.is_none() => {
-            Next::when(idle(Arc::clone(handle), applied, pause))
+
+    pub(crate) async fn maintain_queues(&mut self) -> Result<(), RequestError> {
+        let (owner, leader, work) = (self.owner, &self.leader, &self.work);
+        Box::pin(turn_on_rules(owner, leader, work)).await?;
+        // One queue's failure must not hold up the others.
+        let mut error = None;
+        for &(queue, limit) in &work.throttled {
+            owner.throttling.observe(queue, limit);
         }
-        _ => Next::after(pause).despite(error),
-    })
+        for &queue in &work.priorities {
+            owner.enable_priorities(queue).await;
+        }
+        for &queue in &work.superseded {
+            let supersede = leader.run(queue, Operation::Control(ControlOp::Supersede));
+            error = supersede.await.err().or(error);
+        }
+        for &(queue, cutoff) in &work.expiries {
+            error = leader.expire(queue, cutoff).await.err().or(error);
+        }
+        error = Box::pin(move_dead_letters(owner, leader, work)).await.or(error);
+        if work.trim {
+            error = leader
+                .propose(MessageCommand::Trim, Bytes::new())
+                .await
+                .err()
+                .or(error);
+        }
+        if let Some(now) = work.round {
+            error = leader.run_rounds(now).await.err().or(error);
+        }
+        if work.has_packable_jobs {
+            let packed = Box::pin(leader.pack_dormant(owner.dormant_policy())).await;
+            error = packed.err().or(error);
+        }
+        self.error = error;
+        Ok(())
+    }
+
+    pub(crate) fn next(self) -> Next {
+        let Self { work, error, .. } = self;
+        let pause = PAUSE + PAUSE_PER_QUEUE * work.queues;
+        let is_waiting = work.has_records || !work.throttled.is_empty() || !work.dead_letters.is_empty();
+        match self.owner.replicas.handle(self.partition.id) {
+            Some(handle) if !is_waiting && error.is_none() => {
+                Next::when(idle(Arc::clone(handle), self.applied, pause))
+            }
+            _ => Next::after(pause).despite(error),
+        }
+    }
 }
 
 /// Commits the switches that turn on newer rules in a partition, each once. The rest of a round must wait for

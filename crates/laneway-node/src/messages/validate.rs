@@ -12,17 +12,17 @@ use super::{
 };
 
 /// Bodies and attributes of one send or receive.
-pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 
 const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=VISIBILITY_SECONDS_MAX;
 const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
-pub(super) const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
-pub(super) const KEEP_SECONDS: RangeInclusive<u32> = 60..=30 * 86_400;
+pub(crate) const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
+pub(crate) const KEEP_SECONDS: RangeInclusive<u32> = 60..=30 * 86_400;
 const QUEUE_NAME_BYTES_MAX: usize = 80;
-pub(super) const ID_CHARS_MAX: usize = 128;
+pub(crate) const ID_CHARS_MAX: usize = 128;
 pub(super) const ATTRIBUTES_MAX: usize = 10;
 
-pub(super) fn range(
+pub(crate) fn range(
     field: &str,
     value: impl Into<Option<u32>>,
     range: RangeInclusive<u32>,
@@ -37,7 +37,7 @@ pub(super) fn range(
     }
 }
 
-pub(super) fn text(field: &str, text: Option<&str>, chars_max: usize) -> Result<(), Error> {
+pub(crate) fn text(field: &str, text: Option<&str>, chars_max: usize) -> Result<(), Error> {
     if text.is_some_and(|text| text.is_empty() || text.chars().nth(chars_max).is_some()) {
         return Err(Error::invalid(format!(
             "{field} must have 1 to {chars_max} characters"
@@ -46,7 +46,7 @@ pub(super) fn text(field: &str, text: Option<&str>, chars_max: usize) -> Result<
     Ok(())
 }
 
-pub(super) fn group(field: &str, group: Option<&str>) -> Result<(), Error> {
+pub(crate) fn group(field: &str, group: Option<&str>) -> Result<(), Error> {
     text(field, group, ID_CHARS_MAX)?;
     if group.is_some_and(|group| group.starts_with(GROUP_MARK)) {
         return Err(Error::invalid("groupId cannot begin with a NUL character"));
@@ -79,7 +79,7 @@ pub(super) fn queue_key(field: &str, key: Option<&QueueKey>) -> Result<(), Error
     }
 }
 
-pub(super) fn batch(field: &str, count: usize) -> Result<(), Error> {
+pub(crate) fn batch(field: &str, count: usize) -> Result<(), Error> {
     if count == 0 || count > BATCH_MESSAGES_MAX as usize {
         return Err(Error::invalid(format!(
             "{field} must have 1 to {BATCH_MESSAGES_MAX} items, not {count}"
@@ -89,7 +89,7 @@ pub(super) fn batch(field: &str, count: usize) -> Result<(), Error> {
 }
 
 /// Checks a listing's limit and parses its cursor.
-pub(super) fn page<T: std::str::FromStr>(page: &PageRequest) -> Result<Option<T>, Error> {
+pub(crate) fn page<T: std::str::FromStr>(page: &PageRequest) -> Result<Option<T>, Error> {
     range("limit", page.limit, 1..=1_000)?;
     page.cursor
         .as_deref()

@@ -20,12 +20,13 @@ use laneway_storage::codec::{self, DecodeError};
 use serde::{Deserialize, Serialize};
 
 use crate::api::RequestError;
+use crate::jobs::list::{ListJobs, Scan};
+use crate::jobs::read::ReadJob;
 use crate::messages::controls::dispatch::{Dispatch, Outcome};
-use crate::messages::jobs::context::Delivered;
-use crate::messages::jobs::list::{ListJobs, Scan};
-use crate::messages::jobs::records::{FullJob, ReadJob};
 use crate::messages::leader::Leader;
 use crate::messages::lease::{Lease, LeaseRequest};
+use crate::messages::records::context::Delivered;
+use crate::messages::records::read::FullJob;
 use crate::messages::{Attribute, Error, Messages, ReceivedMessage};
 use crate::routing::call::Downgraded;
 use crate::routing::{AtLeader, Target};

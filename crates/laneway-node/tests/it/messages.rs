@@ -36,6 +36,7 @@ mod turns;
 
 use laneway_node::Node;
 use laneway_node::messages::*;
+use laneway_node::jobs::Jobs;
 
 use crate::support::{SOON, small};
 use crate::test_util::{TestCluster, advance, eventually};
@@ -64,6 +65,7 @@ fn fresh_key() -> String {
 #[derive(Clone)]
 struct Client {
     api: Messages,
+    jobs: Jobs,
     queue: QueueRef,
 }
 
@@ -83,6 +85,7 @@ impl Client {
         retry(async || node.message_queues().create_queue(new.clone(), None).await).await;
         Self {
             api: node.message_queues().clone(),
+            jobs: node.jobs().clone(),
             queue: QueueRef::new(DEFAULT_PROJECT, name),
         }
     }
@@ -100,6 +103,7 @@ impl Client {
     fn via(&self, node: &Node) -> Self {
         Self {
             api: node.message_queues().clone(),
+            jobs: node.jobs().clone(),
             ..self.clone()
         }
     }

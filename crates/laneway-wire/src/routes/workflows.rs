@@ -106,56 +106,56 @@ const DELETION: &[Parameter] = &[
 #[doc(hidden)]
 #[macro_export]
 macro_rules! workflows_routes { ($expand:ident) => { $expand! {
-    post "/v1/queues/{id}/jobs" => workflows::send::send, Send, "jobs",
+    post "/v1/queues/{id}/jobs" => jobs::send::send, Send, "jobs",
         doc("Send a named job, and optionally wait for its end; creates a missing queue if the key may; 200 for a duplicate")
             .body::<SendJobRequest>().created_or_existing::<SendJobResponse>();
-    get "/v1/jobs" => workflows::list::jobs, Peek, "jobs",
+    get "/v1/jobs" => jobs::list::jobs, Peek, "jobs",
         doc("List jobs, newest first, without their results").query(JOB_LISTING).json::<JobPage>();
-    get "/v1/job-count" => workflows::actions::count, Peek, "jobs",
+    get "/v1/job-count" => jobs::actions::count, Peek, "jobs",
         doc("Count a batch of the jobs that match a filter").query(JOB_COUNT).json::<MatchedJobs>();
-    get "/v1/job-states" => workflows::list::states, Peek, "jobs",
+    get "/v1/job-states" => jobs::list::states, Peek, "jobs",
         doc("Count a batch of the jobs that match a filter, by state").query(JOB_COUNT).json::<JobStates>();
     // Not below /v1/jobs, where a cancel with an empty id could reach them.
-    post "/v1/job-actions/cancel" => workflows::actions::cancel, Send, "jobs",
+    post "/v1/job-actions/cancel" => jobs::actions::cancel, Send, "jobs",
         doc("Cancel a batch of the matching jobs that have not ended; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();
-    post "/v1/job-actions/run-now" => workflows::actions::run_now, RedrivesStart, "jobs",
+    post "/v1/job-actions/run-now" => jobs::actions::run_now, RedrivesStart, "jobs",
         doc("End the backoff of a batch of matching jobs; also needs the peek permission").query(JOB_ACTION).json::<MatchedJobs>();
-    post "/v1/job-actions/replay" => workflows::actions::replay, RedrivesStart, "jobs",
+    post "/v1/job-actions/replay" => jobs::actions::replay, RedrivesStart, "jobs",
         doc("Replay the dead letters of a batch of matching jobs; also needs the peek permission").query(JOB_REPLAY).json::<MatchedJobs>();
-    get "/v1/queues/{id}/job-names" => workflows::list::names, QueuesList, "jobs",
+    get "/v1/queues/{id}/job-names" => jobs::list::names, QueuesList, "jobs",
         doc("Get the counts, times and errors of the last hour's or day's jobs, by name").query(&[WINDOW]).json::<JobNames>();
-    delete "/v1/jobs/{id}" => workflows::job::delete, Purge, "jobs",
+    delete "/v1/jobs/{id}" => jobs::job::delete, Purge, "jobs",
         doc("Delete a finished job that is in no workflow");
-    delete "/v1/jobs" => workflows::delete::jobs, Purge, "jobs",
+    delete "/v1/jobs" => jobs::delete::jobs, Purge, "jobs",
         doc("Delete a batch of finished jobs that are in no workflow").query(DELETION).json::<DeletedRecords>();
-    get "/v1/jobs/{id}" => workflows::job::get, JobsRead, "jobs",
+    get "/v1/jobs/{id}" => jobs::job::get, JobsRead, "jobs",
         doc("Get a job, or wait for its end").query(&[WAIT]).json::<Job>();
-    get "/v1/jobs/{id}/events" => workflows::events::follow, JobsRead, "events",
+    get "/v1/jobs/{id}/events" => jobs::events::follow, JobsRead, "events",
         doc("Follow a job as server-sent events until its end; 204 after the end").query(&[AFTER]).events::<JobEvent>();
-    get "/v1/jobs/{id}/memos" => workflows::memos::list, JobsRead, "jobs",
+    get "/v1/jobs/{id}/memos" => jobs::memos::list, JobsRead, "jobs",
         doc("List a job's memos, without their values").query(&[CURSOR]).json::<JobMemoPage>();
-    delete "/v1/jobs/{id}/memos" => workflows::memos::forget, RedrivesStart, "jobs",
+    delete "/v1/jobs/{id}/memos" => jobs::memos::forget, RedrivesStart, "jobs",
         doc("Delete the memos of a job that has ended, so that a replay makes their calls again");
-    post "/v1/jobs/{id}/cancel" => workflows::job::cancel, Send, "jobs",
+    post "/v1/jobs/{id}/cancel" => jobs::job::cancel, Send, "jobs",
         doc("Cancel a job, also while it runs").json::<Job>();
-    post "/v1/jobs/{id}/wake" => workflows::job::wake, Send, "jobs",
+    post "/v1/jobs/{id}/wake" => jobs::job::wake, Send, "jobs",
         doc("Give a job a value, and end its sleep").body::<WakeRequest>();
-    get "/v1/queues/{id}/unique-job" => workflows::job::find_unique, JobsRead, "jobs",
+    get "/v1/queues/{id}/unique-job" => jobs::job::find_unique, JobsRead, "jobs",
         doc("Get the job that holds a unique key").query(UNIQUE_KEY).json::<Job>();
 
-    post "/v1/workflows" => workflows::workflow::create, Send, "workflows",
+    post "/v1/workflows" => jobs::workflow::create, Send, "workflows",
         doc("Create a workflow; 200 if its key exists").body::<WorkflowRequest>().created_or_existing::<Workflow>();
-    get "/v1/workflows" => workflows::workflow::list, Peek, "workflows",
+    get "/v1/workflows" => jobs::workflow::list, Peek, "workflows",
         doc("List workflows, newest first").query(&[LIMIT, CURSOR, STATE]).json::<WorkflowPage>();
-    delete "/v1/workflows" => workflows::delete::workflows, Purge, "workflows",
+    delete "/v1/workflows" => jobs::delete::workflows, Purge, "workflows",
         doc("Delete a batch of finished workflows with their jobs").query(DELETION).json::<DeletedRecords>();
-    get "/v1/workflows/{id}" => workflows::workflow::get, JobsRead, "workflows",
+    get "/v1/workflows/{id}" => jobs::workflow::get, JobsRead, "workflows",
         doc("Get a workflow, or wait until it ends or parks").query(&[WAIT, WORKERS]).json::<Workflow>();
-    post "/v1/workflows/{id}/cancel" => workflows::workflow::cancel, Send, "workflows",
+    post "/v1/workflows/{id}/cancel" => jobs::workflow::cancel, Send, "workflows",
         doc("Cancel every job of a workflow that has not ended").json::<Workflow>();
-    get "/v1/workflows/{id}/steps/{step}/jobs" => workflows::workflow::list_jobs, JobsRead, "workflows",
+    get "/v1/workflows/{id}/steps/{step}/jobs" => jobs::workflow::list_jobs, JobsRead, "workflows",
         doc("List a step's jobs with their results").query(&[LIMIT, CURSOR, STATE]).json::<JobPage>();
-    post "/v1/workflows/{id}/steps/{step}/jobs" => workflows::workflow::add_jobs, Send, "workflows",
+    post "/v1/workflows/{id}/steps/{step}/jobs" => jobs::workflow::add_jobs, Send, "workflows",
         doc("Add jobs to a step").body::<AddJobsRequest>().created::<AddJobsResponse>();
 } } }
 

@@ -40,7 +40,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["encryption"],
             &["access"],
             &["lanes", "messages"],
-            &["transactions"],
+            &["jobs", "transactions"],
             &["state"],
             &["dead_letters", "schedules"],
             &["controls", "inspect"],
@@ -55,7 +55,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["queen", "sqs", "admin"],
             // `/v1` shows the attributes of SQS and SNS, so that an export keeps them.
             &["queues", "sns"],
-            &["topics", "workflows"],
+            &["jobs", "topics"],
             &["aws"],
             &["server"],
         ],

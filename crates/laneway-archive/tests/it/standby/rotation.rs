@@ -81,7 +81,7 @@ async fn finish_job(node: &Node) {
 
 async fn result_of(node: &Node, job: JobId) -> Result<Bytes, ErrorClass> {
     let status = node
-        .message_queues()
+        .jobs()
         .job(DEFAULT_PROJECT, job, 0, Box::pin(pending()))
         .await;
     status

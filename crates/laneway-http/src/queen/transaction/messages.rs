@@ -204,7 +204,7 @@ pub(super) async fn admit(gateway: &Gateway, parts: &Parts, ops: &mut [MessageOp
             ids.extend(send.job.chosen_id);
         }
     }
-    Box::pin(check_chosen_ids(gateway.node.message_queues(), caller, ids)).await
+    Box::pin(check_chosen_ids(gateway.node.jobs(), caller, ids)).await
 }
 
 pub(super) fn result<'a>(

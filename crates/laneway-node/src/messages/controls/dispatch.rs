@@ -34,8 +34,8 @@ use self::urgent::Listeners;
 pub(crate) use self::urgent::UrgentSent;
 use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
-use crate::messages::jobs::context::Delivered;
 use crate::messages::lease::{Lease, LeaseRequest};
+use crate::messages::records::context::Delivered;
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, Route, RouteTable, Target};
 

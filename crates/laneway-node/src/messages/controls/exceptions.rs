@@ -10,7 +10,7 @@ use laneway_core::messages::{AdminAction, QueueAction};
 
 use crate::api::RequestError;
 use crate::background::Next;
-use crate::messages::jobs::errors::failed;
+use crate::messages::error::failed;
 use crate::messages::{Error, Messages, Queue, QueuePatch, QueueRef, WallTime, validate};
 use crate::routing::join::join_all;
 

@@ -8,7 +8,7 @@ use tokio::time::timeout_at;
 
 use crate::messages::leader::Apply;
 use crate::messages::outgoing::Outgoing;
-use crate::messages::{Error, Messages, Queue, QueuePatch, WallTime, jobs, validate};
+use crate::messages::{Error, Messages, Queue, QueuePatch, WallTime, records as jobs, validate};
 
 /// How far ahead a message can be due.
 const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
@@ -63,7 +63,7 @@ impl Messages {
 
     /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats
     /// it.
-    pub(in crate::messages) async fn enable_priorities(&self, queue: QueueId) {
+    pub(crate) async fn enable_priorities(&self, queue: QueueId) {
         self.enable(queue, Flag::Priorities).await;
     }
 

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::api::RequestError;
+use crate::messages::error::failed;
 use crate::messages::header::Header;
-use crate::messages::jobs::errors::failed;
 use crate::messages::leader::Leader;
 use crate::messages::peek::PeekFilter;
 use crate::messages::{

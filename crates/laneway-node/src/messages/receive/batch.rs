@@ -8,9 +8,9 @@ use laneway_core::internal::jobs::{Confirms, Recipient};
 
 use crate::messages::controls::dispatch::{Outcome, Permit};
 use crate::messages::header::Header;
-use crate::messages::jobs::context::Delivered;
 use crate::messages::lease::{Lease, LeaseRequest};
 use crate::messages::outgoing::name_in;
+use crate::messages::records::context::Delivered;
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{RouteError, Target};
 

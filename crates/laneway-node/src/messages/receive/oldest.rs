@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Receiver;
 use crate::api::RequestError;
-use crate::messages::jobs::context::Delivered;
+use crate::messages::records::context::Delivered;
 use crate::messages::{Error, ErrorCode, WallTime};
 use crate::routing::fanout::batched;
 use crate::routing::join::try_join_all;

@@ -11,7 +11,7 @@ use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::controls::{REDELIVERIES_MAX, YIELDS_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::messages::jobs::context::Delivered;
+use crate::messages::records::context::Delivered;
 
 const ENTRIES: usize = 4_096;
 const COUNT_MASK: u64 = 0xff;

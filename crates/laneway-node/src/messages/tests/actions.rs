@@ -49,7 +49,7 @@ async fn changes_that_outlast_their_leader_are_counted() {
         prepare(&Fixture { node, ..fixture }, action).await;
 
         let gateway = cluster.node(followers[0]).clone();
-        let api = gateway.message_queues();
+        let api = gateway.jobs();
         let selection = JobSelection {
             filter: JobFilter::default(),
             error: None,

@@ -70,14 +70,14 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
         assert_eq!(received.message.attributes, []);
         assert_eq!(job.progress, Some(job.id.to_string().into()));
         let ack = report(received.receipt, SettleAction::Ack, "7".to_owned());
-        let (status, ()) = tokio::join!(api.job("", job.id, 60, pending()), ack);
+        let (status, ()) = tokio::join!(fixture.node.jobs().job("", job.id, 60, pending()), ack);
         let status = status.unwrap();
         assert_eq!(
             (status.job.state, status.result),
             (JobState::Succeeded, Some(Bytes::from("7")))
         );
         assert_eq!(
-            api.job("other", job.id, 0, pending()).await.unwrap_err().code,
+            fixture.node.jobs().job("other", job.id, 0, pending()).await.unwrap_err().code,
             "job_not_found"
         );
     }
@@ -88,7 +88,7 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
 async fn pages_list_each_workflow_of_the_project_once() {
     let fixture = Fixture::start().await;
     grow(&fixture.node, 2).await;
-    let (api, mut expected) = (fixture.api(), Vec::new());
+    let mut expected = Vec::new();
     for project in ["", "other"].repeat(10) {
         let step = StepRequest {
             name: "only".into(),
@@ -100,7 +100,7 @@ async fn pages_list_each_workflow_of_the_project_once() {
             steps: vec![step],
             ..WorkflowRequest::default()
         };
-        let (status, _) = api.create_workflow(project, new, None).await.unwrap();
+        let (status, _) = fixture.node.jobs().create_workflow(project, new, None).await.unwrap();
         expected.extend(project.is_empty().then_some((status.workflow.created, status.id)));
     }
     expected.sort_unstable_by(|a, b| b.cmp(a));
@@ -112,7 +112,7 @@ async fn pages_list_each_workflow_of_the_project_once() {
         Vec::new(),
     );
     loop {
-        let found = api.workflows("", None, &page).await.unwrap();
+        let found = fixture.node.jobs().workflows("", None, &page).await.unwrap();
         assert!(found.items.len() <= 3);
         listed.extend(found.items.iter().map(|it| (it.workflow.created, it.id)));
         page.cursor = found.next_cursor;

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::blocking;
 use crate::backup::OfflineError;
 use crate::encryption::key_id_of;
-use crate::messages::jobs::packs::packed_values;
+use crate::messages::records::packs::packed_values;
 use crate::messages::sealed_part;
 use crate::node::close_wal;
 use crate::node::start::{StartError, aside, open_wal, replica_error};

@@ -109,7 +109,7 @@ async fn end_of_a_job_reaches_nodes_without_its_replica_at_once() {
     let waits = (0..4).map(|at| {
         cluster
             .node(at)
-            .message_queues()
+            .jobs()
             .job(DEFAULT_PROJECT, id, 20, Box::pin(pending()))
     });
     let work = async {

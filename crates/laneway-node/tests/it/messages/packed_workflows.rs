@@ -73,12 +73,12 @@ impl Client {
     }
 
     async fn start_workflow(&self, request: WorkflowRequest) -> (WorkflowId, bool) {
-        let created = self.api.create_workflow(DEFAULT_PROJECT, request, None).await;
+        let created = self.jobs.create_workflow(DEFAULT_PROJECT, request, None).await;
         created.map(|(status, duplicate)| (status.id, duplicate)).unwrap()
     }
 
     async fn workflow(&self, id: WorkflowId) -> Result<WorkflowStatus, RequestError> {
-        self.api
+        self.jobs
             .workflow(DEFAULT_PROJECT, id, 0, Box::pin(pending()))
             .await
     }
@@ -117,7 +117,7 @@ impl Client {
     ) -> Vec<JobStatus> {
         let read = async |page| {
             Ok(self
-                .api
+                .jobs
                 .step_jobs(DEFAULT_PROJECT, id, step, state, &page)
                 .await?
                 .1)
@@ -128,7 +128,7 @@ impl Client {
     async fn responses(&self, limit: u32) -> Responses {
         let list = async |state| {
             pages(2, async |page| {
-                self.api.workflows(DEFAULT_PROJECT, state, &page).await
+                self.jobs.workflows(DEFAULT_PROJECT, state, &page).await
             })
             .await
         };
@@ -142,13 +142,13 @@ impl Client {
             workflows: Vec::new(),
             steps: Vec::new(),
             read: Vec::new(),
-            jobs: pages(limit, async |page| self.api.jobs(filter.clone(), &page).await).await,
+            jobs: pages(limit, async |page| self.jobs.jobs(filter.clone(), &page).await).await,
         };
         for id in all.listed.iter().map(|status| status.id) {
             all.workflows.push(self.workflow(id).await.unwrap());
             for step in STEPS {
                 let jobs = self.step_jobs(id, step, None, limit).await;
-                let last = self.api.job(
+                let last = self.jobs.job(
                     DEFAULT_PROJECT,
                     jobs.last().unwrap().job.id,
                     0,
@@ -168,7 +168,7 @@ impl Client {
             queue: Some(queue.into()),
             age_seconds,
         };
-        let batch = self.api.delete_records(filter, None, dry_run).await.unwrap();
+        let batch = self.jobs.delete_records(filter, None, dry_run).await.unwrap();
         assert_eq!(batch.next_cursor, None);
         batch.count
     }
@@ -208,7 +208,7 @@ async fn workflows_are_packed_and_survive_a_split_and_a_restore() {
     for key in ["a", "b", "c", "d", "cancelled"] {
         let (id, _) = queue.start_workflow(request(key)).await;
         if key == "cancelled" {
-            queue.api.cancel_workflow(DEFAULT_PROJECT, id).await.unwrap();
+            queue.jobs.cancel_workflow(DEFAULT_PROJECT, id).await.unwrap();
         }
         queue.finish_workflow(id, SettleAction::Ack).await;
         ids.push(id);
@@ -227,7 +227,7 @@ async fn workflows_are_packed_and_survive_a_split_and_a_restore() {
     let (queue, node) = (queue.via(copy.node(0)), copy.node(0));
     assert_eq!(queue.responses(2).await, before);
 
-    let (api, id, job) = (&queue.api, ids[0], &before.read[3].job);
+    let (api, id, job) = (&queue.jobs, ids[0], &before.read[3].job);
     assert_eq!(queue.start_workflow(request("a")).await, (id, true));
     assert_eq!(
         api.cancel_workflow(DEFAULT_PROJECT, id).await.unwrap_err().code,
@@ -297,7 +297,7 @@ async fn large_workflow_reads_the_same_between_its_parts_and_afterwards() {
     begin_packing(&cluster).await;
     let page = PageRequest::default();
     let (listed, status, jobs, again) = tokio::join!(
-        queue.api.workflows(DEFAULT_PROJECT, None, &page),
+        queue.jobs.workflows(DEFAULT_PROJECT, None, &page),
         queue.workflow(id),
         queue.step_jobs(id, STEPS[0], None, 1_000),
         queue.start_workflow(queue.workflow_request("a", 1, 0)),

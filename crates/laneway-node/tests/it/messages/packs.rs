@@ -68,7 +68,7 @@ impl History {
 
     /// Returns the id of each, and whether it is a duplicate.
     async fn send(&self, numbers: Range<u32>) -> Vec<(JobId, bool)> {
-        let Client { api, queue } = &self.queue;
+        let Client { api, queue, .. } = &self.queue;
         let key = fresh_key();
         retry(async || {
             let sent = api.send_outgoing(queue, numbers.clone().map(job).collect(), Some(&key));
@@ -89,7 +89,7 @@ impl History {
 
     async fn read(&self, job: impl Into<JobRef>) -> Result<JobStatus, RequestError> {
         self.queue
-            .api
+            .jobs
             .job(DEFAULT_PROJECT, job, 0, Box::pin(pending()))
             .await
     }
@@ -110,7 +110,7 @@ impl History {
         let (mut keys, mut cursor) = (Vec::new(), None);
         loop {
             let page = PageRequest { limit: 250, cursor };
-            let list = async || self.queue.api.selected_jobs(selection.clone(), &page).await.ok();
+            let list = async || self.queue.jobs.selected_jobs(selection.clone(), &page).await.ok();
             let page = eventually(list).await;
             keys.extend(
                 page.items
@@ -150,13 +150,13 @@ impl History {
             JobState::Succeeded
         );
         assert_eq!(self.read(self.ids[1]).await.unwrap_err().code, "job_not_found");
-        let cancelled = self.queue.api.cancel_job(DEFAULT_PROJECT, self.ids[2]).await;
+        let cancelled = self.queue.jobs.cancel_job(DEFAULT_PROJECT, self.ids[2]).await;
         assert_eq!(cancelled.unwrap_err().code, "job_ended");
     }
 
     async fn delete_second(&self) {
         let job = self.read(self.ids[1]).await.unwrap().job;
-        self.queue.api.delete_job(&job).await.unwrap();
+        self.queue.jobs.delete_job(&job).await.unwrap();
     }
 
     async fn delete_all(&self, queue: &str, age_seconds: u32, dry_run: bool) -> u64 {
@@ -170,7 +170,7 @@ impl History {
         loop {
             let batch = self
                 .queue
-                .api
+                .jobs
                 .delete_records(filter.clone(), cursor.as_deref(), dry_run);
             let batch = batch.await.unwrap();
             count += batch.count;

@@ -153,10 +153,10 @@ async fn sleep_all(queue: &Client) {
 
 async fn wake(queue: &Client, id: JobId) -> Result<(), RequestError> {
     let status = queue
-        .api
+        .jobs
         .job(DEFAULT_PROJECT, id, 0, Box::pin(std::future::pending()));
     queue
-        .api
+        .jobs
         .wake_job(&status.await?.job, b"1", Some(&fresh_key()))
         .await
 }
@@ -277,7 +277,7 @@ impl Site {
             if is_dead || number % 50 == 0 {
                 let job = self
                     .queue
-                    .api
+                    .jobs
                     .job(DEFAULT_PROJECT, *id, 0, Box::pin(std::future::pending()));
                 let (_, end) = job.await.unwrap().job.record.end.unwrap();
                 assert_eq!(
@@ -526,7 +526,7 @@ async fn full_queue_delivers_due_and_woken_jobs_of_a_higher_priority_first() {
 async fn single_receives_drain_a_full_node_unslowed_and_free_memory() {
     let mut site = Site::start(&[TOTAL_BYTES / 2]).await;
     site.fill().await;
-    let Client { api, queue } = &site.queue;
+    let Client { api, queue, .. } = &site.queue;
     let memory = site.node().memory();
     let full = memory.stored_bytes();
     // The records of one pass of packing, and those that are too few for a pack in each of four slots.

@@ -27,6 +27,7 @@ use laneway_node::messages::{
     ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
 };
 use laneway_node::{ErrorClass, RequestError};
+use laneway_node::jobs::Jobs;
 
 use super::client::Client;
 use super::jobs::text;
@@ -362,7 +363,7 @@ impl Run {
         .await?;
         let mut steps = Vec::new();
         for step in STEPS {
-            let list = async move |api: &Messages| {
+            let list = async move |api: &Jobs| {
                 api.step_jobs(DEFAULT_PROJECT, id, step, None, &PageRequest::default())
                     .await
             };
@@ -384,13 +385,11 @@ impl Run {
         if status.workflow.state == WorkflowState::Parked {
             let queue = QueueRef::new(DEFAULT_PROJECT, &self.dead_letters);
             // It is refused while the last one runs.
-            let redrive = client.ask(async move |api| {
-                Ok(api
-                    .start_redrive(&queue, NewRedrive::default(), None)
-                    .await
-                    .is_ok())
+            let redrive = client.broker.call(async move |node| {
+                let messages = node.message_queues();
+                Ok(messages.start_redrive(&queue, NewRedrive::default(), None).await.is_ok())
             });
-            if redrive.await? {
+            if redrive.await.result.map_err(text)? {
                 client.broker.shared.count("workflow replayed");
             }
             client.pause(300..=600).await;
@@ -597,7 +596,7 @@ impl Run {
         if let (b"add", Some(id)) = (body, context.workflow) {
             let (jobs, receipt) = (ADDED.map(|name| self.step_job(name)).into(), receipt.clone());
             let add =
-                async move |api: &Messages| api.add_jobs(DEFAULT_PROJECT, id, STEPS[0], &receipt, jobs).await;
+                async move |api: &Jobs| api.add_jobs(DEFAULT_PROJECT, id, STEPS[0], &receipt, jobs).await;
             // A failure after the jobs were added makes the next attempt add them again.
             fails = client.ask(add).await.is_err() || client.chance(25);
         }
@@ -653,11 +652,11 @@ impl Client {
     /// A cancel or a receipt may come too late, but no record of the workload expires.
     async fn ask<T: 'static>(
         &mut self,
-        work: impl AsyncFnOnce(&Messages) -> Result<T, RequestError> + 'static,
+        work: impl AsyncFnOnce(&Jobs) -> Result<T, RequestError> + 'static,
     ) -> Checked<T> {
         let sent = self
             .broker
-            .call(async move |node| Ok(work(node.message_queues()).await));
+            .call(async move |node| Ok(work(node.jobs()).await));
         sent.await.result.map_err(text)?.map_err(|error| {
             let why = format!("{}: {}", error.code, error.message);
             if matches!(

@@ -27,7 +27,12 @@ pub(super) const MYPY: Format = Format {
 };
 
 /// These make pytest print what [`PYTEST`] reads.
-pub(super) const PYTEST_OPTIONS: [&str; 4] = ["-rfE", "--tb=short", "--color=no", "--continue-on-collection-errors"];
+pub(super) const PYTEST_OPTIONS: [&str; 4] = [
+    "-rfE",
+    "--tb=short",
+    "--color=no",
+    "--continue-on-collection-errors",
+];
 
 pub(super) const PYTEST: Format = Format {
     failure: |line| {

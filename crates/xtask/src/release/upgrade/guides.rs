@@ -40,7 +40,11 @@ pub(super) fn compare(binary: &Path) -> Result<Vec<String>> {
         suites::build_typescript(&root)?;
         let mut failed = python(&root, binary)?;
         failed.extend(suites::node_tests(&root, &TYPESCRIPT_TESTS, binary)?);
-        differences.extend(failed.iter().map(|name| format!("{name} with the {age} libraries")));
+        differences.extend(
+            failed
+                .iter()
+                .map(|name| format!("{name} with the {age} libraries")),
+        );
         fs::remove_dir_all(root)?;
     }
     Ok(differences)

@@ -13,10 +13,7 @@ use crate::{release, repo};
 /// Returns the names of the scenarios that fail.
 pub(super) fn compare(newer: &Path) -> Result<Vec<String>> {
     let xtask = release::program("debug/xtask", "--package xtask")?;
-    let agent = release::program(
-        "debug/examples/agent",
-        "--package laneway-client --example agent",
-    )?;
+    let agent = release::program("debug/examples/agent", "--package laneway-client --example agent")?;
     let prebuilt = scratch("upgrade")?;
     fs::create_dir(prebuilt.join("examples"))?;
     symlink(agent, prebuilt.join("examples/agent"))?;

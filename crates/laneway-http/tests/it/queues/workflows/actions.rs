@@ -164,7 +164,7 @@ async fn batch_is_full_although_one_partition_has_all_its_jobs() {
 #[tokio::test(start_paused = true)]
 async fn job_that_changes_after_the_listing_is_left_alone() {
     let (broker, node) = &Broker::start().await.with_node();
-    let messages = node.message_queues();
+    let jobs = node.jobs();
     for (how, state, expected) in [
         ("receive", Some(JobState::Ready), "running"),
         ("ack", None, "succeeded"),
@@ -185,7 +185,7 @@ async fn job_that_changes_after_the_listing_is_left_alone() {
             with_arguments: false,
             caller: Principal::anonymous(),
         };
-        let listed = messages
+        let listed = jobs
             .match_jobs(selection, Some(JobAction::Cancel), None)
             .await
             .unwrap();
@@ -196,7 +196,7 @@ async fn job_that_changes_after_the_listing_is_left_alone() {
         }
         let (target, mut done) = (&path("jobs", &id), 0);
         broker.until(target, |job| job["state"] == expected).await;
-        messages.cancel_jobs(&listed, &mut done).await.unwrap();
+        jobs.cancel_jobs(&listed, &mut done).await.unwrap();
         let job = read(broker, target).await;
         assert_eq!(
             json!([listed.count, done, job["state"], job["hasDeadLetter"]]),

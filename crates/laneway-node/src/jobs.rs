@@ -1,0 +1,70 @@
+//! Jobs and workflows: reading, awaiting, following, listing, counting, waking, cancelling and deleting them.
+//!
+//! A job is a message with a record, so [`Messages`] sends, receives and settles it. [`Jobs`] serves every
+//! other request, and moves finished records to disk.
+
+pub(crate) mod actions;
+pub(crate) mod arguments;
+pub(crate) mod delete;
+pub(crate) mod errors;
+pub(crate) mod find;
+pub(crate) mod list;
+pub(crate) mod lists;
+pub(crate) mod packs;
+pub(crate) mod read;
+pub(crate) mod select;
+pub(crate) mod states;
+mod upkeep;
+mod wait;
+mod wake;
+mod watch;
+pub(crate) mod workflows;
+
+use std::sync::Arc;
+
+use laneway_replica::Replicas;
+
+use crate::background::{Runner, Task};
+use crate::encryption::Keyring;
+use crate::messages::Messages;
+use crate::routing::Router;
+use crate::waiting::Waiters;
+use crate::quotas::Quotas;
+
+/// The jobs and workflows of a cluster, as one node serves them. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Jobs {
+    messages: Arc<Messages>,
+    router: Arc<Router>,
+    replicas: Arc<Replicas>,
+    waiters: Arc<Waiters>,
+    quotas: Arc<Quotas>,
+    keyring: Arc<Keyring>,
+    parked: Arc<workflows::list::Parked>,
+}
+
+impl Jobs {
+    pub(crate) fn new(
+        messages: Arc<Messages>,
+        router: Arc<Router>,
+        waiters: Arc<Waiters>,
+        quotas: Arc<Quotas>,
+        keyring: Arc<Keyring>,
+    ) -> Self {
+        Self {
+            messages,
+            replicas: Arc::clone(&router.replicas),
+            router,
+            waiters,
+            quotas,
+            keyring,
+            parked: Arc::default(),
+        }
+    }
+
+    pub(crate) fn spawn_tasks(&self, runner: &Runner) {
+        runner.on_partition_leaders(Task::MessageUpkeep, &self.replicas, self, |owner, partition| {
+            Box::pin(upkeep::round(owner, partition))
+        });
+    }
+}
