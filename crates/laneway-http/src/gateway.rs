@@ -138,11 +138,8 @@ impl Gateway {
     }
 
     /// What the headers of a receive or pop say about its client.
-    pub(crate) fn receive_context(&self) -> &ReceiveContext {
-        match &self.receive_context {
-            Some(context) => context,
-            None => ReceiveContext::empty(),
-        }
+    pub(crate) fn receive_context(&self) -> &Option<Arc<ReceiveContext>> {
+        &self.receive_context
     }
 
     /// The caller of a request that has reached its handler. It is anonymous if authentication is off.

@@ -5,9 +5,9 @@ use laneway_node::ErrorClass;
 use laneway_node::access::Principal;
 use laneway_node::internal::jobs::{JobId, JobRef, JobRequest, JobRetry};
 use laneway_node::internal::{Controls, Due, Outgoing, Unique};
+use laneway_node::jobs::Jobs;
 use laneway_node::messages::{Attribute, Backoff, MessageId, Messages, NewMessage, RetryPolicy};
 use laneway_wire::queues as wire;
-use laneway_node::jobs::Jobs;
 
 use crate::error::ApiError;
 use crate::names::quoted;

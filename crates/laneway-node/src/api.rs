@@ -132,31 +132,7 @@ pub enum PopLanes {
     Share,
 }
 
-/// A pop.
-#[derive(Clone, Debug)]
-pub struct PopRequest {
-    /// Where from.
-    pub source: PopSource,
-    /// Consumer group ([`QUEUE_MODE_GROUP`] when none was named).
-    pub group: Arc<str>,
-    /// Where the group starts if this pop registers it; ignored in queue mode (always the beginning).
-    pub start: GroupStart,
-    /// Most messages in the answer.
-    pub batch: u32,
-    /// How many lanes the answer may have.
-    pub lanes: PopLanes,
-    /// Whether the group, if this pop registers it, gets only the newest message of each lane. `None` = no,
-    /// and no matter if it does.
-    pub conflation: Option<bool>,
-    /// How long to park when nothing is deliverable; `None` = not at all.
-    pub wait: Option<Duration>,
-    /// Settle at delivery.
-    pub auto_ack: bool,
-    /// Lease length; the queue's when `None`.
-    pub lease_ms: Option<u64>,
-}
-
-/// What became of [`PopRequest::conflation`].
+/// What became of [`crate::PopRequest::conflation`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conflation {
     /// The group gets only the newest message of each lane.

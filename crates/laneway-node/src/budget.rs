@@ -149,11 +149,6 @@ impl Charge {
     }
 }
 
-// The released API has this impl. The reservation frees itself.
-impl Drop for Charge {
-    fn drop(&mut self) {}
-}
-
 /// A reservation for one read.
 #[derive(Debug)]
 #[must_use]

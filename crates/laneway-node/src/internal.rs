@@ -41,7 +41,7 @@ pub use crate::lanes::reports::queues::QueuePage;
 pub use crate::messages::controls::groups::GroupCounts;
 pub use crate::messages::controls::status::{ControlCounts, ControlView, Wait};
 pub use crate::messages::mapped::map_payloads;
-pub use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
+pub use crate::messages::outgoing::{Controls, Outgoing, Unique};
 pub use crate::messages::peek::PeekFilter;
 pub use crate::messages::receive::ReceiveMode;
 pub use crate::messages::records::context::Delivered;

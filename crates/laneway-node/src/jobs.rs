@@ -27,9 +27,9 @@ use laneway_replica::Replicas;
 use crate::background::{Runner, Task};
 use crate::encryption::Keyring;
 use crate::messages::Messages;
+use crate::quotas::Quotas;
 use crate::routing::Router;
 use crate::waiting::Waiters;
-use crate::quotas::Quotas;
 
 /// The jobs and workflows of a cluster, as one node serves them. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -29,6 +29,7 @@ mod tests;
 mod whole;
 
 pub use claim_guard::PopReply;
+pub use pop::request::PopRequest;
 
 use std::sync::Arc;
 

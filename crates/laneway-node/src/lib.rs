@@ -69,7 +69,7 @@ mod waiting;
 
 pub use api::*;
 pub use identity::Resident;
-pub use lanes::PopReply;
+pub use lanes::{PopReply, PopRequest};
 pub use laneway_raft::{
     FeatureLevel, PeerListener, PeerStream, PeerTransport, SecuredStream, TcpTransport, offload,
     offload_future,

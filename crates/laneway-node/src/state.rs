@@ -28,7 +28,7 @@ use crate::budget;
 use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
 use crate::lanes::annotations::Annotations;
-use crate::messages::outgoing::Accepted;
+use crate::messages::SentMessage;
 use crate::messages::transaction::MessageOp;
 use crate::routing::unreadable;
 use crate::transactions::Transactions;
@@ -101,7 +101,7 @@ impl<'a> StateStore<'a> {
             }) = &mut transacted.outcome
             {
                 let messages = &self.0.transactions.messages;
-                if sent.values().any(Accepted::is_duplicate_job) {
+                if sent.values().any(SentMessage::is_duplicate_job) {
                     Box::pin(messages.confirm_duplicates(sent.values_mut().collect())).await;
                 }
                 if !state.messages.is_empty() {

@@ -297,7 +297,7 @@ impl Topics {
                 }
             }
             let copies = copies.into_iter().map(Into::into).collect();
-            self.messages().send_outgoing(queue, copies, None).await
+            self.messages().send(queue, copies, None).await
         };
         in_time(deliveries.len(), Box::pin(send)).await
     }

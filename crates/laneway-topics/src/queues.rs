@@ -165,10 +165,7 @@ impl Topics {
         key: Option<&str>,
     ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
         let (queue, batch) = (QueueRef::from(queue), messages.into_iter().map(Into::into));
-        let results = self
-            .messages()
-            .send_outgoing(&queue, batch.collect(), key)
-            .await?;
+        let results = self.messages().send(&queue, batch.collect(), key).await?;
         Ok(results.into_iter().map(|result| Ok(result?.sent)).collect())
     }
 }

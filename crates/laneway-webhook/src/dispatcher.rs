@@ -54,11 +54,7 @@ pub struct Dispatcher {
 
 impl Dispatcher {
     /// Starts delivering on the current Tokio runtime.
-    pub fn start(node: Node, policy: AddressPolicy) -> Self {
-        Self::start_with(node, Options::new(policy))
-    }
-
-    pub fn start_with(node: Node, options: Options) -> Self {
+    pub fn start(node: Node, options: Options) -> Self {
         let (stop, stopped) = oneshot::channel();
         let outbound = Outbound::new(&options);
         Self {

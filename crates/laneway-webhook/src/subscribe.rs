@@ -92,28 +92,9 @@ fn normalize(headers: BTreeMap<String, String>) -> Result<BTreeMap<String, Strin
     Ok(normalized)
 }
 
-/// Checks the URL, encrypts the secret and stores the subscription. It does not contact the URL.
+/// Checks the URL, encrypts the secret and the headers, and stores the subscription. It does not contact the
+/// URL.
 pub async fn subscribe(
-    node: &Node,
-    policy: &AddressPolicy,
-    queue: &QueueRef,
-    request: SubscribeRequest,
-    idempotency_key: Option<&str>,
-) -> Result<Subscription, Error> {
-    subscribe_with_headers(
-        node,
-        policy,
-        queue,
-        request,
-        SecretHeaders::default(),
-        false,
-        idempotency_key,
-    )
-    .await
-}
-
-/// Like [`subscribe`], with headers for every delivery, and perhaps paused.
-pub async fn subscribe_with_headers(
     node: &Node,
     policy: &AddressPolicy,
     queue: &QueueRef,
@@ -137,7 +118,7 @@ pub async fn subscribe_with_headers(
         )?,
     };
     node.message_queues()
-        .create_subscription_with(queue, new, paused, idempotency_key)
+        .create_subscription(queue, new, paused, idempotency_key)
         .await
 }
 

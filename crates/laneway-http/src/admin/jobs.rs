@@ -5,8 +5,8 @@ use std::sync::Arc;
 use laneway_node::access::{Permission, Principal};
 use laneway_node::internal::Flag;
 use laneway_node::internal::jobs::OUTCOMES;
-use laneway_node::messages::{Error, Messages, Queue};
 use laneway_node::jobs::Jobs;
+use laneway_node::messages::{Error, Messages, Queue};
 
 use crate::exposition::{Page, Value};
 use crate::job_state::job_state;

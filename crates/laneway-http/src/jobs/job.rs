@@ -159,10 +159,7 @@ pub(super) async fn read(call: &Call, id: JobRef, wait_seconds: u32) -> Result<J
 /// The job, whoever sent it. For routes that have a permission of their own, and show nothing of it.
 pub(super) async fn find(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
     let (caller, stop) = (call.caller(), Box::pin(call.gateway.closing()));
-    let status = call
-        .jobs()
-        .job(caller.project(), id, wait_seconds, stop)
-        .await?;
+    let status = call.jobs().job(caller.project(), id, wait_seconds, stop).await?;
     caller.check_queue(&status.job.record.queue_name)?;
     Ok(status)
 }

@@ -16,10 +16,7 @@ use crate::{json, stamp};
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &["cursor"]).await?;
     let job = read(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
-    let page = call
-        .jobs()
-        .memos_of_job(&job, call.query.text("cursor"))
-        .await?;
+    let page = call.jobs().memos_of_job(&job, call.query.text("cursor")).await?;
     let mut body = wire::JobMemoPage::default();
     for stored in page.items {
         let mut memo = wire::JobMemo::default();

@@ -4,8 +4,8 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Permission;
-use laneway_node::internal::{Accepted, Outgoing, map_payloads};
-use laneway_node::messages::{Error, ErrorCode, QueueKey, QueueRef};
+use laneway_node::internal::{Outgoing, map_payloads};
+use laneway_node::messages::{Error, ErrorCode, QueueKey, QueueRef, SentMessage};
 use laneway_wire::queues::{ATTRIBUTES_MAX, JobMessage, QueueSettings};
 use laneway_wire::workflows as wire;
 
@@ -99,7 +99,7 @@ fn without_whitespace(mut json: String) -> String {
     json
 }
 
-async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<Accepted, ApiError> {
+async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<SentMessage, ApiError> {
     let key = call.idempotency_key()?;
     if let Some(id) = outgoing.job.chosen_id {
         check_chosen_ids(call.jobs(), call.caller(), vec![id]).await?;
@@ -109,7 +109,7 @@ async fn store(call: &Call, queue: &QueueRef, mut outgoing: Outgoing) -> Result<
     create_if_missing(call, queue, &outgoing).await?;
     let mut batch = vec![outgoing];
     map_payloads(&mut batch, |outgoing| &mut outgoing.message.body);
-    let results = call.messages().send_outgoing(queue, batch, key).await;
+    let results = call.messages().send(queue, batch, key).await;
     let result = results.and_then(|mut results| results.swap_remove(0));
     result.map_err(|error| {
         let text = error.message.trim_start_matches("messages[0]: ");

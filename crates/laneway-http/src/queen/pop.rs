@@ -117,8 +117,8 @@ async fn answer(
     } else {
         POP_AGAIN
     };
-    let context = gateway.receive_context();
-    let reply = gateway.node.pop_for(pop, context, gateway.closing()).await;
+    pop.context = gateway.receive_context().clone();
+    let reply = gateway.node.pop_until(pop, gateway.closing()).await;
     let reply = reply.map_err(|error| error.advising(again))?;
     // Whoever asked for conflation must see that it was understood.
     if reply.lanes.is_empty() && reply.conflation == Conflation::default() {

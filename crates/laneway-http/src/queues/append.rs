@@ -54,9 +54,7 @@ pub(crate) async fn memos(gateway: Gateway, request: Request) -> Result<Response
     let call = Call::read(gateway, request, &[]).await?;
     let wire::MemosRequest { receipt, cursor, .. } = call.body()?;
     let queue = call.queue().await?;
-    let page = call
-        .jobs()
-        .memos_of_delivery(&queue, &receipt, cursor.as_deref());
+    let page = call.jobs().memos_of_delivery(&queue, &receipt, cursor.as_deref());
     let (page, mut body) = (page.await?, wire::MemoPage::default());
     for stored in page.items {
         let mut memo = wire::Memo::default();

@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use laneway_node::RequestError;
 use laneway_node::access::Principal;
+use laneway_node::jobs::Jobs;
 use laneway_node::messages::{Error, ErrorCode, Messages, PageRequest, QueueKey, QueueRef, ResourceId};
 use laneway_node::spans::TraceParent;
 use laneway_wire::queues::{
@@ -12,7 +13,6 @@ use laneway_wire::queues::{
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use laneway_node::jobs::Jobs;
 
 use crate::error::ApiError;
 use crate::gateway::body::Received;

@@ -6,8 +6,10 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::NOT_DUE;
-use laneway_node::internal::{Accepted, ControlView, Due, PeekFilter, Unchanged, Wait, map_payloads};
-use laneway_node::messages::{Message, MessageId, MessageState, Messages, PeekedMessage, WallTime};
+use laneway_node::internal::{ControlView, Due, PeekFilter, Unchanged, Wait, map_payloads};
+use laneway_node::messages::{
+    Message, MessageId, MessageState, Messages, PeekedMessage, SentMessage, WallTime,
+};
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
 use laneway_wire::queues as wire;
@@ -44,15 +46,13 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     }
     let weight = Messages::send_weight(&messages);
     let has_jobs = messages.iter().any(|outgoing| outgoing.keep_seconds.is_some());
-    let results = call
-        .messages()
-        .send_outgoing(&queue, messages, call.idempotency_key()?);
+    let results = call.messages().send(&queue, messages, call.idempotency_key()?);
     let results = results
         .await
         .map_err(|error| error.advise_creation(&queue, has_jobs))?;
     let results = results.into_iter().map(|result| {
         let sent = result.as_ref().ok().map(|accepted| accepted.sent);
-        let job_id = result.as_ref().ok().and_then(Accepted::job_ref);
+        let job_id = result.as_ref().ok().and_then(SentMessage::job_ref);
         let result = wire::SendResult {
             message_id: sent.map(|sent| sent.id.to_string()),
             seq: sent.map(|sent| sent.seq),

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Permission;
 use laneway_node::internal::jobs::{Confirms, Extras, JobContext, name_in};
-use laneway_node::internal::{Delivered, Flag, ReceiveMode};
+use laneway_node::internal::{Delivered, Flag, ReceiveContext, ReceiveMode};
 use laneway_node::messages::{Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest};
 use laneway_wire::limits::{PREFETCH_ATTEMPTS_MIN, WANT_HINTS_HEADER};
 use laneway_wire::queues as wire;
@@ -29,10 +29,11 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         messages_max: body.max_messages.unwrap_or(1),
         wait_seconds: body.wait_time.or_else(|| (body.prefetch > 0).then_some(0)),
         visibility_seconds: body.visibility_timeout,
+        context: call.gateway.receive_context().clone(),
         ..ReceiveRequest::default()
     };
     let (key, shutdown) = (call.idempotency_key()?, call.gateway.closing());
-    let free_handlers = free_handlers(request, body.prefetch, key)?;
+    let free_handlers = free_handlers(&request, body.prefetch, key)?;
     let mut response = wire::Deliveries::default();
     let mode = if body.one_per_group {
         check_one_per_group(&call, &queue, key).await?;
@@ -40,12 +41,9 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     } else {
         ReceiveMode::Key(key)
     };
-    let context = call.gateway.receive_context();
     let mut received = if body.ack.is_empty() && body.results.is_empty() {
         let stop = Box::pin(shutdown);
-        call.messages()
-            .receive_delivered(&queue, request, mode, context, stop)
-            .await?
+        call.messages().receive_until(&queue, request, mode, stop).await?
     } else {
         call.caller().check(Permission::Settle)?;
         if body.wait_time.is_some_and(|seconds| seconds > 0) {
@@ -56,9 +54,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         let mut acks = Vec::from_iter(body.ack.into_iter().map(|receipt| (receipt, Extras::default())));
         acks.extend(body.results.into_iter().map(settle::acked));
         let echoes = settle::echoes(acks.iter().map(|(receipt, _)| receipt));
-        let both = call
-            .messages()
-            .ack_and_receive(&queue, acks, request, mode, context);
+        let both = call.messages().ack_and_receive(&queue, acks, request, mode);
         let (outcomes, received) = both.await?;
         response.acks = settle::results(&call, echoes, outcomes);
         received
@@ -97,7 +93,7 @@ async fn check_one_per_group(call: &Call, queue: &QueueRef, key: Option<&str>) -
     Err(ApiError::bad_request(problem))
 }
 
-fn free_handlers(request: ReceiveRequest, prefetch: u32, key: Option<&str>) -> Result<usize, ApiError> {
+fn free_handlers(request: &ReceiveRequest, prefetch: u32, key: Option<&str>) -> Result<usize, ApiError> {
     let problem = if prefetch > request.messages_max {
         "prefetch cannot exceed maxMessages; nothing was done"
     } else if prefetch > 0 && (key.is_some() || request.wait_seconds != Some(0)) {
@@ -122,7 +118,7 @@ async fn release(call: &Call, queue: &QueueRef, surplus: Vec<Delivered>) {
 }
 
 fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHints {
-    let confirms = &call.gateway.receive_context().confirms;
+    let confirms = &ReceiveContext::of(call.gateway.receive_context()).confirms;
     let mut hints = wire::WorkerHints::default();
     hints.unordered_groups = !queue.is_fifo();
     let has_controls = queue.has(Flag::FairGroups) || queue.needs_grants() || queue.limits_groups();

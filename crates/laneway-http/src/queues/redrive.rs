@@ -41,7 +41,7 @@ pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response
     };
     let redrive = call
         .messages()
-        .start_redrive_with(&queue, new, on_expired, call.idempotency_key()?)
+        .start_redrive(&queue, new, on_expired, call.idempotency_key()?)
         .await?;
     Ok(unless_dry_run(
         redrive.dry_run,

@@ -171,9 +171,10 @@ async fn settle(
     let request = SettleRequest {
         receipts,
         lenient: false,
+        extras,
     };
     let key = call.idempotency_key()?;
-    let outcomes = call.messages().settle_with(queue, request, extras, key).await?;
+    let outcomes = call.messages().settle(queue, request, key).await?;
     let results = results(call, echoes, outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
 }

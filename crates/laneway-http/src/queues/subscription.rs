@@ -7,7 +7,7 @@ use laneway_node::access::Permission;
 use laneway_node::internal::DeliveryStatus;
 use laneway_node::messages::{Error, ErrorCode, QueueRef, ResourceId, Subscription};
 use laneway_webhook::SubscribeRequest;
-use laneway_webhook::internal::{SecretHeaders, SecretSummary, redact_url, subscribe_with_headers};
+use laneway_webhook::internal::{SecretHeaders, SecretSummary, redact_url};
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};
@@ -29,7 +29,7 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
     let headers = SecretHeaders::new(body.headers.unwrap_or_default())
         .map_err(|message| Error::new(ErrorCode::InvalidRequest, message))?;
     let (paused, key) = (body.paused == Some(true), call.idempotency_key()?);
-    let created = subscribe_with_headers(node, policy, &queue, new, headers, paused, key).await?;
+    let created = laneway_webhook::subscribe(node, policy, &queue, new, headers, paused, key).await?;
     let details = to_wire(&call, created, Some(DeliveryStatus::default()));
     Ok(json::response(StatusCode::CREATED, &details))
 }

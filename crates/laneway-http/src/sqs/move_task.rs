@@ -1,5 +1,6 @@
 //! Message move tasks, which are redrives. A task's handle is `<queue name>:<redrive id>`.
 
+use laneway_core::internal::OnExpired;
 use laneway_node::messages::{
     self, ErrorCode, NewRedrive, PageRequest, QueueKey, QueueRef, RedriveStatus, ResourceId,
 };
@@ -23,7 +24,7 @@ pub(super) async fn start(call: &Call, params: Params) -> Result<Value> {
     };
     let redrive = call
         .messages()
-        .start_redrive(&call.authorize(source)?, new, None)
+        .start_redrive(&call.authorize(source)?, new, OnExpired::Drop, None)
         .await
         .map_err(task_error)?;
     Ok(json!({"TaskHandle": handle(source, redrive.id)}))

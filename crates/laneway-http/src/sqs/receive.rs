@@ -2,6 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
+use laneway_node::internal::ReceiveMode;
 use laneway_node::messages::{Attribute, Error, ErrorCode, ReceiveRequest, ReceivedMessage};
 use serde_json::{Value, json};
 
@@ -41,12 +42,18 @@ pub(super) async fn receive(call: &Call, mut params: Params) -> Result<Value> {
         None
     };
     drop(params);
-    let (queues, attempt) = (call.messages(), attempt.as_deref());
-    let receive = || queues.receive_attempt(&name, request, attempt, call.gateway.closing());
+    let mode = attempt
+        .as_deref()
+        .map_or(ReceiveMode::Key(None), ReceiveMode::Attempt);
+    let stop = || Box::pin(call.gateway.closing());
+    let receive = || {
+        call.messages()
+            .receive_until(&name, request.clone(), mode, stop())
+    };
     let received = repeat_if_unknown(receive).await?;
     let messages: Value = received
         .into_iter()
-        .map(|received| view.message(received))
+        .map(|delivered| view.message(delivered.received))
         .collect();
     Ok(Value::from_iter([("Messages", messages)]))
 }

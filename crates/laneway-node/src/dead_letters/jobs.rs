@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use super::messages::{ResolveLetters, letter_id};
 use super::{DeadLetters, Kind};
 use crate::api::triage::Action;
+use crate::jobs::Jobs;
 use crate::jobs::actions::{JobAction, MatchedJobs, Target};
 use crate::messages::Messages;
 use crate::messages::error::failed;
 use crate::messages::records::read::Response;
-use crate::jobs::Jobs;
 
 /// Each lane's replay holds a log entry's worth of payloads.
 const CONCURRENT_LANES_MAX: usize = 4;

@@ -232,7 +232,8 @@ impl Jobs {
     ) -> Result<u64, RequestError> {
         let apply = Apply::new(&target.queue, None, operation(target.position));
         match self
-            .messages.apply_at(target.position.lane.slot(), apply)
+            .messages
+            .apply_at(target.position.lane.slot(), apply)
             .await
             .map_err(failed)?
         {

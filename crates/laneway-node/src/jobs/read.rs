@@ -14,14 +14,13 @@ use super::Jobs;
 use super::errors::{done_but_unread, job_not_found, refused};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
-use crate::messages::Messages;
 use crate::messages::leader::Leader;
-use crate::messages::outgoing::Accepted;
 use crate::messages::records::log::{self, JobLog, LOG_BYTES_MAX};
 use crate::messages::records::read::{
     FullJob, JobStatus, LARGE_RECORD_BYTES, RECORD_BYTES, Response, has_large_result,
 };
 use crate::messages::records::request::ARGUMENT_BYTES_MAX;
+use crate::messages::{Messages, SentMessage};
 use crate::routing::AtLeader;
 
 /// A linearizable read of a job of this project.

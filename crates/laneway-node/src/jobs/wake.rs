@@ -36,7 +36,10 @@ impl Jobs {
                     text,
                 ));
             }
-            let find = || self.messages.catalog(|catalog| catalog.queue(job.record.queue).cloned());
+            let find = || {
+                self.messages
+                    .catalog(|catalog| catalog.queue(job.record.queue).cloned())
+            };
             if find().is_none() {
                 self.router.catalog_up_to_date().await?;
             }
@@ -71,7 +74,8 @@ impl Jobs {
             .keyring
             .seal_body(&queue.name, signal, queue.is_encrypted())?;
         let replay_key = self
-            .messages.bind_key(queue, idempotency(key, ("wake", id), &signal)?)
+            .messages
+            .bind_key(queue, idempotency(key, ("wake", id), &signal)?)
             .await?;
         let mut blob = Vec::new();
         let block = write_block(&mut blob, |blob| {

@@ -1,6 +1,7 @@
 //! Pop: resolve the queues, claim where work is ready, and wait if there is none.
 
 mod deliver;
+pub(super) mod request;
 mod room;
 mod round;
 mod settle;
@@ -16,8 +17,8 @@ use futures_util::future::BoxFuture;
 use laneway_core::settings::GroupStart;
 use tokio::time::Instant;
 
-use super::Lanes;
-use crate::api::{Conflation, ErrorClass, ErrorCode, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
+use super::{Lanes, PopRequest};
+use crate::api::{Conflation, ErrorClass, ErrorCode, PopSource, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::PopReply;
 use crate::waiting::Waiter;
 use crate::waiting::context::ReceiveContext;
@@ -34,23 +35,16 @@ use sources::{PopQueue, Sources};
 const REREGISTER_PAUSE: Duration = Duration::from_millis(20);
 
 impl Lanes {
-    /// Claims deliverable messages, waiting for some if asked to.
-    pub(crate) async fn pop(&self, request: PopRequest) -> Result<PopReply, RequestError> {
-        self.pop_until(request, ReceiveContext::empty(), Box::pin(std::future::pending()))
-            .await
-    }
-
-    /// Like [`Self::pop`], but returns an empty reply once `stop_waiting` resolves. Only the wait is cut
-    /// short: a claim or auto-ack in progress completes and is returned, because no other pop could deliver
-    /// those messages.
+    /// Claims deliverable messages, and waits for some until `stop_waiting` resolves, if asked to. Only the
+    /// wait is cut short: a claim or auto-ack in progress completes and is returned, because no other pop
+    /// could deliver those messages.
     pub(crate) async fn pop_until(
         &self,
         request: PopRequest,
-        context: &ReceiveContext,
         stop_waiting: BoxFuture<'static, ()>,
     ) -> Result<PopReply, RequestError> {
         let (group, auto_ack) = (Arc::clone(&request.group), request.auto_ack);
-        let mut reply = self.claim(request, context, stop_waiting).await?;
+        let mut reply = self.claim(request, stop_waiting).await?;
         self.decrypt_lanes(&mut reply)?;
         if auto_ack {
             self.auto_ack(&group, reply).await
@@ -93,7 +87,6 @@ impl Lanes {
     async fn claim(
         &self,
         mut request: PopRequest,
-        context: &ReceiveContext,
         stop_waiting: impl Future<Output = ()>,
     ) -> Result<PopReply, RequestError> {
         self.check_pop_names(&request)?;
@@ -107,7 +100,7 @@ impl Lanes {
             Duration::from_millis(self.replicas.limits.leader_wait_ms),
         );
         let mut sources = self.sources(&request, None, timeout).await?;
-        self.record_contact(&request, context, &sources);
+        self.record_contact(&request, &sources);
         let mut waiter = self.waiters.wait_for(sources.interest.clone());
         let mut stop_waiting = pin!(stop_waiting);
         let mut parking_slot = None;
@@ -115,7 +108,7 @@ impl Lanes {
         let mut grant = None;
         loop {
             let wait_until = deadline.filter(|deadline| Instant::now() < *deadline);
-            let mut round = Round::new(self, &request, context, &sources, timeout);
+            let mut round = Round::new(self, &request, &sources, timeout);
             round.grants.extend(grant.take());
             round.claim_ready(&waiter, wait_until.is_some()).await;
             if wait_until.is_none() {

@@ -19,11 +19,12 @@ use laneway_replica::partition::{Ask, BundleAsk, ClaimAsk};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
+use super::PopRequest;
 use super::fetch::{Tail, wait_for_growth};
 use super::push::{group_by_lane, push_ask};
 use crate::api::{
-    ConfigureRequest, ErrorClass, ErrorCode, PopLanes, PopRequest, PopSource, PushItem, PushRequest,
-    QUEUE_MODE_GROUP, RequestError,
+    ConfigureRequest, ErrorClass, ErrorCode, PopLanes, PopSource, PushItem, PushRequest, QUEUE_MODE_GROUP,
+    RequestError,
 };
 use crate::internal::test_util::lone_node;
 use crate::node::Node;

@@ -68,7 +68,7 @@ impl Messages {
                 };
                 let request = SettleRequest {
                     receipts: batch.iter().map(nack).collect(),
-                    lenient: true,
+                    lenient: true, extras: Vec::new()
                 };
                 let results = match self.settle(&QueueRef::from(&**queue), request, None).await {
                     Err(error) if error.code == ErrorCode::QueueNotFound => break,

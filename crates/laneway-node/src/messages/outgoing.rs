@@ -31,6 +31,12 @@ impl Outgoing {
     }
 }
 
+impl From<NewMessage> for Outgoing {
+    fn from(message: NewMessage) -> Self {
+        (message, Controls::default()).into()
+    }
+}
+
 impl From<(NewMessage, Controls)> for Outgoing {
     fn from((message, controls): (NewMessage, Controls)) -> Self {
         Self {
@@ -79,28 +85,6 @@ pub struct JobRequest {
 impl JobRequest {
     pub(crate) fn is_set(&self) -> bool {
         *self != Self::default()
-    }
-}
-
-/// A message that was stored, or is a duplicate.
-#[derive(Clone, Copy, Debug)]
-pub struct Accepted {
-    pub sent: SentMessage,
-    /// The id of its job. A duplicate has that of the first message.
-    pub job: Option<JobId>,
-    pub(super) chosen_id: Option<u128>,
-}
-
-impl Accepted {
-    /// The job's id for the sender.
-    pub fn job_ref(&self) -> Option<JobRef> {
-        self.job.map(|id| JobRef::new(id, self.chosen_id))
-    }
-
-    /// Whether this is a duplicate whose job id may name no job. The id is derived from the original
-    /// message, which may have been sent as a plain message. `Messages::confirm_duplicates` checks that.
-    pub(crate) fn is_duplicate_job(&self) -> bool {
-        self.sent.duplicate && self.job.is_some() && self.chosen_id.is_none()
     }
 }
 

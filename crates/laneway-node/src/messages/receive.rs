@@ -50,40 +50,11 @@ impl Messages {
         request: ReceiveRequest,
         key: Option<&str>,
     ) -> Result<Vec<ReceivedMessage>, Error> {
-        self.receive_until(queue, request, key, std::future::pending())
-            .await
-    }
-
-    /// Like [`Self::receive`], but `stop` ends a long poll early.
-    pub async fn receive_until(
-        &self,
-        queue: &QueueRef,
-        request: ReceiveRequest,
-        key: Option<&str>,
-        stop: impl Future<Output = ()> + Send,
-    ) -> Result<Vec<ReceivedMessage>, Error> {
-        let delivered = self.receive_delivered(
-            queue,
-            request,
-            ReceiveMode::Key(key),
-            ReceiveContext::empty(),
-            Box::pin(stop),
-        );
-        delivered.await.map(without_jobs)
-    }
-
-    /// Like [`Self::receive_until`], but repeating `attempt` within five minutes returns the same messages
-    /// and restarts their timeouts. Once one of them is settled, changed or timed out, the id has no effect.
-    pub async fn receive_attempt(
-        &self,
-        queue: &QueueRef,
-        request: ReceiveRequest,
-        attempt: Option<&str>,
-        stop: impl Future<Output = ()> + Send,
-    ) -> Result<Vec<ReceivedMessage>, Error> {
-        let mode = attempt.map_or(ReceiveMode::Key(None), ReceiveMode::Attempt);
-        let delivered = self.receive_delivered(queue, request, mode, ReceiveContext::empty(), Box::pin(stop));
-        delivered.await.map(without_jobs)
+        let never = Box::pin(std::future::pending());
+        let delivered = self
+            .receive_until(queue, request, ReceiveMode::Key(key), never)
+            .await?;
+        Ok(delivered.into_iter().map(|it| it.received).collect())
     }
 
     /// Acks, each with its result if any, and receives without waiting. Both go to their partitions at once,
@@ -97,7 +68,6 @@ impl Messages {
         acks: Vec<(String, Extras)>,
         mut request: ReceiveRequest,
         mode: ReceiveMode<'a>,
-        context: &'a ReceiveContext,
     ) -> BoxFuture<'a, Result<AckedAndReceived, Error>> {
         Box::pin(async move {
             request.wait_seconds = Some(0);
@@ -111,13 +81,15 @@ impl Messages {
                     .map(|text| (text, SettleAction::Ack))
                     .collect(),
                 lenient: false,
+                extras,
             };
+            let request = &request;
             let receive = || {
                 Box::pin(self.on_queue(queue, move |queue| {
-                    Receiver::start(self, queue, request, mode, context, acked)
+                    Receiver::start(self, queue, request, mode, acked)
                 }))
             };
-            let (results, mut receiver) = join(self.settle_with(queue, acks, extras, None), receive()).await;
+            let (results, mut receiver) = join(self.settle(queue, acks, None), receive()).await;
             let results = results?;
             if let Ok(first) = &receiver
                 && !first.has_result()
@@ -132,22 +104,19 @@ impl Messages {
         })
     }
 
-    /// The one way to receive. `stop` ends a long poll early.
-    pub fn receive_delivered<'a>(
+    /// [`Self::receive`] in any mode, with each message's job. `stop` ends a long poll early.
+    pub fn receive_until<'a>(
         &'a self,
         queue: &'a QueueRef,
         mut request: ReceiveRequest,
         mode: ReceiveMode<'a>,
-        context: &'a ReceiveContext,
         stop: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Result<Vec<Delivered>, Error>> {
         Box::pin(async move {
             let other_groups = split_off_other_groups(&mut request, mode)?;
             let started = Instant::now();
             let mut receiver = self
-                .on_queue(queue, |queue| {
-                    Receiver::start(self, queue, request, mode, context, None)
-                })
+                .on_queue(queue, |queue| Receiver::start(self, queue, &request, mode, None))
                 .await?;
             let wait_seconds = request
                 .wait_seconds
@@ -196,7 +165,7 @@ impl Messages {
 fn hash_request(
     queue: ResourceId,
     key: Option<&str>,
-    request: ReceiveRequest,
+    request: &ReceiveRequest,
 ) -> Result<Option<Idempotency>, Error> {
     let content = (
         request.messages_max,
@@ -206,16 +175,13 @@ fn hash_request(
     idempotency(key, ("receive", queue), &content)
 }
 
-fn without_jobs(delivered: Vec<Delivered>) -> Vec<ReceivedMessage> {
-    delivered.into_iter().map(|it| it.received).collect()
-}
-
 /// What a receive asks for beside its [`ReceiveRequest`].
 #[derive(Clone, Copy, Debug)]
 pub enum ReceiveMode<'a> {
     /// With the client's idempotency key, if any.
     Key(Option<&'a str>),
-    /// See [`Messages::receive_attempt`].
+    /// A repeat of this id within five minutes returns the same messages and restarts their timeouts. Once one
+    /// of them is settled, changed or timed out, the id has no effect.
     Attempt(&'a str),
     /// At most one message of each group of a FIFO queue.
     OnePerGroup,
@@ -246,9 +212,8 @@ impl<'a> Receiver<'a> {
     async fn start(
         owner: &'a Messages,
         queue: Arc<Queue>,
-        request: ReceiveRequest,
+        request: &'a ReceiveRequest,
         mode: ReceiveMode<'_>,
-        context: &'a ReceiveContext,
         acked: Option<Slot>,
     ) -> Result<Self, Error> {
         let ReceiveRequest {
@@ -256,7 +221,9 @@ impl<'a> Receiver<'a> {
             wait_seconds,
             visibility_seconds,
             bytes_max,
-        } = request;
+            ..
+        } = *request;
+        let context = ReceiveContext::of(&request.context);
         let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.settings.wait_seconds).into());
         owner.record_contact(&queue, context, wait);
         let replay_key = match mode {

@@ -29,19 +29,9 @@ impl Messages {
     /// Starts moving the dead letters that are now in a queue. A dry run only counts them and is done at
     /// once.
     ///
-    /// Drops those that are older than their destination's retention. With `as_new_messages` none is, and
-    /// messages that were sent straight to the queue move too.
+    /// `on_expired` applies to those that are older than their destination's retention. With
+    /// `as_new_messages` none is, and messages that were sent straight to the queue move too.
     pub async fn start_redrive(
-        &self,
-        queue: &QueueRef,
-        new: NewRedrive,
-        key: Option<&str>,
-    ) -> Result<Redrive, Error> {
-        self.start_redrive_with(queue, new, OnExpired::Drop, key).await
-    }
-
-    /// Like [`Self::start_redrive`], with a policy for the messages that are too old for their destination.
-    pub async fn start_redrive_with(
         &self,
         queue: &QueueRef,
         new: NewRedrive,

@@ -37,8 +37,9 @@ impl Messages {
             let nacks = SettleRequest {
                 receipts: nacks.collect(),
                 lenient: false,
+                extras,
             };
-            let mut results = self.settle_with(queue, nacks, extras, key).await?;
+            let mut results = self.settle(queue, nacks, key).await?;
             // A FIFO group may park, or have earlier messages, which the caller must hear.
             let moves = moves && row.is_fifo();
             for (result, receipt) in results.iter_mut().zip(parsed) {

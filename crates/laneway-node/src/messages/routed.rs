@@ -16,7 +16,7 @@ use ring::digest::{SHA256, digest};
 use super::header::Header;
 use super::idempotency::hash128;
 use super::leader::Apply;
-use super::outgoing::{Accepted, Controls, Outgoing, Unique};
+use super::outgoing::{Controls, Outgoing, Unique};
 use super::payloads::write_block;
 use super::placement::{Keys, Placement, place};
 use super::records::request::Described;
@@ -157,11 +157,13 @@ pub(super) struct IdSource {
 
 impl IdSource {
     /// `is_repeat`: an earlier message of the request has its dedup id.
-    pub(super) fn accepted(self, sent: Sent, is_repeat: bool) -> Accepted {
+    pub(super) fn accepted(self, sent: Sent, is_repeat: bool) -> SentMessage {
         let id = MessageId(uuid_v7(sent.wall, self.id_seed));
         let (seq, duplicate) = (sent.offset.0, sent.duplicate || is_repeat);
-        Accepted {
-            sent: SentMessage { id, seq, duplicate },
+        SentMessage {
+            id,
+            seq,
+            duplicate,
             job: self.job.map(|(slot, queue)| match self.chosen_id {
                 Some(_) => JobId(self.id_seed).in_slot(slot),
                 None => JobId::of(slot, queue, id),

@@ -13,7 +13,7 @@ use laneway_replica::spans::Stage;
 use tokio::time::Instant;
 
 use super::idempotency::{hash64, idempotency, index_in_key, slot_of_key};
-use super::outgoing::{Accepted, Controls, Outgoing};
+use super::outgoing::{Controls, Outgoing};
 use super::records::repeats::SeenIds;
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
@@ -23,28 +23,24 @@ use crate::routing::{Route, RouteTable};
 /// How often a send is validated again because the queue changed under it.
 const REVALIDATIONS_MAX: u32 = 8;
 
-type SendResult = Result<Accepted, Error>;
+type SendResult = Result<SentMessage, Error>;
 
 impl Messages {
     /// Stores messages, and returns one result for each once they are durable on a quorum.
     ///
     /// An invalid message fails alone. So do the messages of a failed partition, unless no partition
-    /// succeeded.
-    pub async fn send(
-        &self,
-        queue: &QueueRef,
-        messages: Vec<NewMessage>,
-        key: Option<&str>,
-    ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
-        let batch = messages
-            .into_iter()
-            .map(|message| (message, Controls::default()).into());
-        let results = self.send_outgoing(queue, batch.collect(), key).await?;
-        Ok(results.into_iter().map(|result| Ok(result?.sent)).collect())
+    /// succeeded. An invalid control fails the whole request.
+    pub fn send<'a>(
+        &'a self,
+        queue: &'a QueueRef,
+        batch: Vec<impl Into<Outgoing>>,
+        key: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<SendResult>, Error>> {
+        self.send_batch(queue, batch.into_iter().map(Into::into).collect(), key)
     }
 
-    /// [`Self::send`] with controls and jobs. An invalid control fails the whole request.
-    pub fn send_outgoing<'a>(
+    /// Not generic, so that it is compiled once.
+    fn send_batch<'a>(
         &'a self,
         queue: &'a QueueRef,
         mut batch: Vec<Outgoing>,
@@ -70,14 +66,14 @@ impl Messages {
                 }
                 results => results?,
             };
-            if results.iter().flatten().any(Accepted::is_duplicate_job) {
+            if results.iter().flatten().any(SentMessage::is_duplicate_job) {
                 Box::pin(self.confirm_duplicates(results.iter_mut().flatten().collect())).await;
             }
             if let Some(started) = started
                 && let Ok(queue) = self.find(queue)
             {
                 let sent = messages().zip(&results).filter_map(|(message, result)| {
-                    let sent = result.as_ref().ok().filter(|it| !it.sent.duplicate)?.sent;
+                    let sent = result.as_ref().ok().filter(|it| !it.duplicate)?;
                     let span = spans::of(&message.stored_attributes(), Stage::Send, &queue.name, sent.id)?;
                     Some(span.with_duration(started.elapsed()))
                 });

@@ -19,29 +19,18 @@ const ERROR_BYTES_MAX: usize = 1_024;
 type SettleResult = Result<(), SettleError>;
 
 impl Messages {
-    /// Settles each receipt on its own, and returns the results in request order.
-    pub async fn settle(
-        &self,
-        queue: &QueueRef,
-        request: SettleRequest,
-        key: Option<&str>,
-    ) -> Result<Vec<SettleResult>, Error> {
-        self.settle_with(queue, request, Vec::new(), key).await
-    }
-
-    /// Like [`Self::settle`], with extras for no receipt or for each. A value that is too large fails its
-    /// receipt with `MessageTooLarge`. Each partition takes one commit.
-    pub fn settle_with<'a>(
+    /// Settles each receipt on its own, and returns the results in request order. A value that is too large
+    /// fails its receipt with `MessageTooLarge`. Each partition takes one commit.
+    pub fn settle<'a>(
         &'a self,
         queue: &'a QueueRef,
         mut request: SettleRequest,
-        extras: Vec<Extras>,
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SettleResult>, Error>> {
         Box::pin(async move {
             check(&mut request)?;
-            check_result_bytes(&extras)?;
-            let (request, extras) = (&request, &extras[..]);
+            check_result_bytes(&request.extras)?;
+            let (request, extras) = (&request, &request.extras[..]);
             self.on_queue(queue, move |queue| self.settle_in(queue, request, extras, key))
                 .await
         })

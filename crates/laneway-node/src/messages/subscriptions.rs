@@ -21,17 +21,8 @@ use crate::routing::unexpected;
 const SECRET_DIGEST_BYTES: usize = 32;
 
 impl Messages {
+    /// A `paused` subscription delivers nothing until it is resumed.
     pub async fn create_subscription(
-        &self,
-        queue: &QueueRef,
-        new: NewSubscription,
-        key: Option<&str>,
-    ) -> Result<Subscription, Error> {
-        self.create_subscription_with(queue, new, false, key).await
-    }
-
-    /// Like [`Self::create_subscription`]. A `paused` one delivers nothing until it is resumed.
-    pub async fn create_subscription_with(
         &self,
         queue: &QueueRef,
         new: NewSubscription,

@@ -12,11 +12,12 @@ use laneway_core::reply::Pushed;
 use laneway_replica::spans::Stage;
 
 use super::leader::Leader;
-use super::outgoing::{Accepted, Outgoing};
+use super::outgoing::Outgoing;
 use super::records::repeats::SeenIds;
 use super::routed::{IdSource, Routed, batch, sizes};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, SettleError, spans};
 use crate::api::RequestError;
+use crate::messages::SentMessage;
 use crate::quotas::Reservation;
 use crate::routing::{Route, RouteTable};
 
@@ -189,15 +190,20 @@ impl Messages {
     }
 
     /// Counts and traces the operations of a transaction that has committed.
-    pub(crate) fn record_commit(&self, ops: &[MessageOp], sent: &BTreeMap<usize, Accepted>, took: Duration) {
-        let stored = sent.iter().filter(|(_, it)| !it.sent.duplicate);
+    pub(crate) fn record_commit(
+        &self,
+        ops: &[MessageOp],
+        sent: &BTreeMap<usize, SentMessage>,
+        took: Duration,
+    ) {
+        let stored = sent.iter().filter(|(_, it)| !it.duplicate);
         for op in ops.iter().filter(|op| !op.is_send()) {
             self.count_named(&op.queue, 0, 1);
         }
         for (index, _) in stored.clone() {
             self.count_named(&ops[*index].queue, 1, 0);
         }
-        let traced = stored.filter_map(|(index, Accepted { sent, .. })| {
+        let traced = stored.filter_map(|(index, sent)| {
             let MessageOp {
                 queue,
                 action: MessageOpAction::Send(send),
@@ -297,7 +303,7 @@ impl PartitionMessages {
     }
 
     /// Adds the partition's results, one for each part, by the index of their operation.
-    pub(crate) fn collect(&self, results: &[Option<Pushed>], all: &mut BTreeMap<usize, Accepted>) {
+    pub(crate) fn collect(&self, results: &[Option<Pushed>], all: &mut BTreeMap<usize, SentMessage>) {
         for (origins, pushed) in self.origins.iter().zip(results) {
             let items = pushed.iter().flat_map(|pushed| &pushed.items);
             for (origin, item) in origins.sends.iter().zip(items) {

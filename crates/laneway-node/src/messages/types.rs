@@ -1,12 +1,17 @@
 //! Requests and responses of [`super::Messages`].
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use laneway_core::internal::jobs::{JobId, JobRef};
 use laneway_replica::spans::TraceParent;
 use serde::{Deserialize, Serialize};
 
+use super::records::settling::Extras;
 use super::{
     Attribute, DeadLetterInfo, MessageId, MessageState, Queue, QueueKey, Receipt, SettleAction, WallTime,
 };
+use crate::waiting::context::ReceiveContext;
 
 /// The project of every request when authentication is off.
 pub const DEFAULT_PROJECT: &str = crate::quotas::DEFAULT_PROJECT;
@@ -114,6 +119,23 @@ pub struct SentMessage {
     pub seq: u64,
     /// Nothing was stored. `id` and `seq` are those of the first message with this dedup id.
     pub duplicate: bool,
+    /// The id of its job. A duplicate has that of the first message.
+    pub job: Option<JobId>,
+    /// The id that the sender chose for its job.
+    pub chosen_id: Option<u128>,
+}
+
+impl SentMessage {
+    /// The job's id for the sender.
+    pub fn job_ref(&self) -> Option<JobRef> {
+        self.job.map(|id| JobRef::new(id, self.chosen_id))
+    }
+
+    /// Whether this is a duplicate whose job id may name no job. The id is derived from the original
+    /// message, which may have been sent as a plain message. `Messages::confirm_duplicates` checks that.
+    pub(crate) fn is_duplicate_job(&self) -> bool {
+        self.duplicate && self.job.is_some() && self.chosen_id.is_none()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +155,7 @@ pub struct Message {
     pub dead_letter: Option<DeadLetterInfo>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ReceiveRequest {
     pub messages_max: u32,
     /// `None` uses the queue's setting.
@@ -142,6 +164,7 @@ pub struct ReceiveRequest {
     pub visibility_seconds: Option<u32>,
     /// The response ends with the message that reaches this size. At most, and by default, 16 MiB.
     pub bytes_max: Option<u64>,
+    pub context: Option<Arc<ReceiveContext>>,
 }
 
 impl Default for ReceiveRequest {
@@ -150,7 +173,7 @@ impl Default for ReceiveRequest {
             messages_max: 1,
             wait_seconds: None,
             visibility_seconds: None,
-            bytes_max: None,
+            bytes_max: None, context: None
         }
     }
 }
@@ -163,11 +186,14 @@ pub struct ReceivedMessage {
     pub visible_at: WallTime,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct SettleRequest {
     pub receipts: Vec<(String, SettleAction)>,
     /// Accepts a receipt past its deadline, if the message was not received since.
     pub lenient: bool,
+    /// Empty, or one for each receipt. They are not part of the hash that an idempotency key stores.
+    #[serde(skip)]
+    pub extras: Vec<Extras>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -260,7 +260,7 @@ impl Node {
             visibility_seconds: Some(10),
             ..ReceiveRequest::default()
         };
-        let first = messages.receive(queue, next, None).await.ok()?.pop()?;
+        let first = messages.receive(queue, next.clone(), None).await.ok()?.pop()?;
         let second = messages
             .receive(queue, next, None)
             .await
@@ -295,7 +295,7 @@ impl Node {
         }
         let request = SettleRequest {
             receipts,
-            lenient: false,
+            lenient: false, extras: Vec::new()
         };
         drop(self.message_queues().settle(queue, request, None).await);
         true
@@ -308,7 +308,7 @@ impl Node {
             .map(|receipt| (receipt, SettleAction::Release));
         let request = SettleRequest {
             receipts: receipts.collect(),
-            lenient: false,
+            lenient: false, extras: Vec::new()
         };
         drop(self.message_queues().settle(queue, request, None).await);
     }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use crate::api::*;
-use crate::lanes::PopReply;
+use crate::lanes::{PopReply, PopRequest};
 use crate::lanes::dead_letters::Audience;
 use crate::waiting::context::ReceiveContext;
 
@@ -43,7 +43,11 @@ impl Node {
     /// before [`PopReply::delivered`] releases the messages without using an attempt. With auto-ack they are
     /// settled as the last step, so only dropping the future before that releases them.
     pub fn pop(&self, request: PopRequest) -> BoxFuture<'_, Result<PopReply, RequestError>> {
-        Box::pin(self.inner.lanes.pop(request))
+        Box::pin(
+            self.inner
+                .lanes
+                .pop_until(request, Box::pin(std::future::pending())),
+        )
     }
 
     /// Like [`Node::pop`], but returns an empty reply once `stop_waiting` resolves. Messages that are being
@@ -53,25 +57,14 @@ impl Node {
         request: PopRequest,
         stop_waiting: impl Future<Output = ()>,
     ) -> Result<PopReply, RequestError> {
-        self.pop_for(request, ReceiveContext::empty(), stop_waiting).await
-    }
-
-    /// [`Node::pop_until`] for the client that `context` describes.
-    pub async fn pop_for(
-        &self,
-        request: PopRequest,
-        context: &ReceiveContext,
-        stop_waiting: impl Future<Output = ()>,
-    ) -> Result<PopReply, RequestError> {
         fn boxed<'a>(
             node: &'a Node,
             request: PopRequest,
-            context: &'a ReceiveContext,
             stop: Stop,
         ) -> BoxFuture<'a, Result<PopReply, RequestError>> {
-            Box::pin(node.inner.lanes.pop_until(request, context, stop))
+            Box::pin(node.inner.lanes.pop_until(request, stop))
         }
-        with_stop(stop_waiting, |stop| boxed(self, request, context, stop)).await
+        with_stop(stop_waiting, |stop| boxed(self, request, stop)).await
     }
 
     /// Acknowledges or fails messages. The items of each lane, group and lease are applied atomically.
@@ -96,14 +89,10 @@ impl Node {
         &'a self,
         acks: AckRequest,
         pop: PopRequest,
-        context: &'a ReceiveContext,
     ) -> BoxFuture<'a, Result<(Vec<AckReply>, PopReply), RequestError>> {
         Box::pin(async move {
             let lanes = acks.items.iter().flat_map(|item| item.lane).collect();
-            self.inner
-                .lanes
-                .pop_with_acks(pop, context, self.ack(acks), lanes)
-                .await
+            self.inner.lanes.pop_with_acks(pop, self.ack(acks), lanes).await
         })
     }
 
@@ -261,21 +250,6 @@ impl Node {
         which: DeadLetterRef,
     ) -> BoxFuture<'_, Result<Option<ReplayReply>, RequestError>> {
         Box::pin(self.inner.lanes.replay(request_id, which))
-    }
-
-    /// Moves a dead letter to the tail of another lane, or with another payload to that of its own. `None`:
-    /// there is no such row.
-    ///
-    /// An edit alone is atomic. Otherwise the message is pushed under the transaction id `dlq:<row id>`, then
-    /// the row is deleted: a failure in between leaves both, and a repeat finds the message by its
-    /// transaction id. Errors as [`Node::push`]; the row stays then. Cancel safety: dropping the future
-    /// withdraws nothing.
-    pub fn replay_to(
-        &self,
-        which: DeadLetterRef,
-        to: Destination,
-    ) -> BoxFuture<'_, Result<Option<ReplayReply>, RequestError>> {
-        Box::pin(self.inner.lanes.replay_with(None, which, to, Audience::AllGroups))
     }
 
     /// Deletes a dead letter's rows, and returns their number.

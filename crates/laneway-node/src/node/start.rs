@@ -34,6 +34,7 @@ use crate::cluster::{Cluster, corruption, restored};
 use crate::encryption::Keyring;
 use crate::identity::{Identity, LOCK_FILE};
 use crate::inspect::Inspector;
+use crate::jobs::Jobs;
 use crate::lanes::Lanes;
 use crate::local_node::LocalNode;
 use crate::messages::Messages;
@@ -45,7 +46,6 @@ use crate::routing::liveness::Liveness;
 use crate::state::State;
 use crate::transactions::Transactions;
 use crate::waiting::{Feed, Waiters};
-use crate::jobs::Jobs;
 
 pub use outcome::{Recovered, StartError};
 
@@ -336,7 +336,13 @@ impl Foundation {
         let cluster = Cluster::new(Arc::clone(&router), self.config.peers, self.clock_guard);
         let cluster = Arc::new(cluster);
         let inner = Arc::new(Inner {
-            jobs: Jobs::new(Arc::clone(&messages), Arc::clone(&router), Arc::clone(&waiters), Arc::clone(&quotas), Arc::clone(&keyring)),
+            jobs: Jobs::new(
+                Arc::clone(&messages),
+                Arc::clone(&router),
+                Arc::clone(&waiters),
+                Arc::clone(&quotas),
+                Arc::clone(&keyring),
+            ),
             access: Access::new(Arc::clone(&router), keyring.clone(), quotas, background.clone()),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),

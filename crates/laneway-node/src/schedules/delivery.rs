@@ -21,8 +21,8 @@ use super::{Content, Schedules, Stored, invalid, wall_time};
 use crate::api::{ErrorClass, PushItem, RequestError};
 use crate::encryption::is_sealed;
 use crate::lanes::annotations::Annotations;
-use crate::messages::outgoing::{Accepted, Controls, Outgoing, Unique};
-use crate::messages::{self, Attribute, ErrorCode, NewMessage, Queue, QueueKey, QueueRef};
+use crate::messages::outgoing::{Controls, Outgoing, Unique};
+use crate::messages::{self, Attribute, ErrorCode, NewMessage, Queue, QueueKey, QueueRef, SentMessage};
 use crate::routing::unreadable;
 
 const CONTENT_BYTES_MAX: usize = 64 << 10;
@@ -294,8 +294,8 @@ impl Schedules {
 
     async fn send(&self, queue: &Queue, run: Run<'_>, key: Option<&str>) -> Result<Delivered, RequestError> {
         let batch = vec![run.outgoing(queue, self.messages.attribute_prefix())];
-        let results = self.messages.send_outgoing(&queue.into(), batch, key).await;
-        let Accepted { sent, job, .. } = results
+        let results = self.messages.send(&queue.into(), batch, key).await;
+        let sent @ SentMessage { job, .. } = results
             .and_then(|mut results| results.remove(0))
             .map_err(request_error)?;
         Ok(Delivered {

@@ -13,7 +13,7 @@ use laneway_storage::{Buffer, codec};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{PushReply, Rollback};
-use crate::messages::outgoing::Accepted;
+use crate::messages::SentMessage;
 use crate::messages::transaction::{MessageOp, MessageRollback};
 
 /// The rest of a transaction whose acks and pushes are in a [`crate::TransactRequest`].
@@ -136,7 +136,7 @@ pub struct Committed {
     /// How many messages each cursor move settled.
     pub settled: Vec<u64>,
     /// By index in [`StateRequest::messages`]. A send is missing if its queue was deleted during the commit.
-    pub sent: BTreeMap<usize, Accepted>,
+    pub sent: BTreeMap<usize, SentMessage>,
 }
 
 /// Why a transaction changed nothing.

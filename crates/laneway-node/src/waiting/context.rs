@@ -7,7 +7,7 @@ use laneway_core::internal::jobs::Confirms;
 use super::lost::ReceiveIds;
 use super::workers::Worker;
 
-/// Accompanies a receive or pop, whose released request types cannot gain fields.
+/// A field of both requests. The gateway reads it from the headers.
 #[derive(Debug, Default)]
 pub struct ReceiveContext {
     pub worker: Option<Arc<Worker>>,
@@ -18,14 +18,14 @@ pub struct ReceiveContext {
 }
 
 impl ReceiveContext {
-    /// The context of a client that says nothing.
-    pub fn empty() -> &'static Self {
+    /// A request without a context has an empty one.
+    pub fn of(context: &Option<Arc<Self>>) -> &Self {
         static EMPTY: ReceiveContext = ReceiveContext {
             worker: None,
             ids: ReceiveIds::none(),
             confirms: Confirms::Nothing,
             job_names: None,
         };
-        &EMPTY
+        context.as_deref().unwrap_or(&EMPTY)
     }
 }

@@ -34,9 +34,10 @@ mod tasks;
 #[cfg(test)]
 mod turns;
 
+use laneway_core::internal::OnExpired;
 use laneway_node::Node;
-use laneway_node::messages::*;
 use laneway_node::jobs::Jobs;
+use laneway_node::messages::*;
 
 use crate::support::{SOON, small};
 use crate::test_util::{TestCluster, advance, eventually};
@@ -193,7 +194,12 @@ impl Client {
 
     async fn start_redrive(&self, new: NewRedrive) -> Redrive {
         let key = fresh_key();
-        retry(async || self.api.start_redrive(&self.queue, new.clone(), Some(&key)).await).await
+        retry(async || {
+            self.api
+                .start_redrive(&self.queue, new.clone(), OnExpired::Drop, Some(&key))
+                .await
+        })
+        .await
     }
 
     async fn await_redrive(&self, id: ResourceId, reached: impl Fn(&Redrive) -> bool) -> Redrive {

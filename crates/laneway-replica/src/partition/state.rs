@@ -71,7 +71,7 @@ impl PartitionHandle {
     }
 }
 
-/// What the actor queues. It wraps [`Ask`], which is public API and so cannot gain a variant.
+/// What the actor queues.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(super) ask: Ask,

@@ -2,7 +2,7 @@
 //! command for the log.
 //!
 //! A transaction with several parts uses two-phase commit, and one partition, the *coordinator*, records the
-//! decision. The released types call a part a `Bundle`, and the coordinator the `decider`. See
+//! decision. The stored types call a part a `Bundle`, and the coordinator the `decider`. See
 //! `docs/internals/transactions.md`.
 
 use std::sync::Arc;

@@ -36,7 +36,7 @@ impl Deliveries {
             budget: budget.clone(),
             shutdown_timeout,
         };
-        let webhooks = laneway_webhook::Dispatcher::start_with(node.clone(), options);
+        let webhooks = laneway_webhook::Dispatcher::start(node.clone(), options);
         let aws = &setup.http.sqs;
         let options = topics::Options {
             region: aws.region.clone(),

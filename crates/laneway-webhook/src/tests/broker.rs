@@ -63,7 +63,7 @@ impl Broker {
 
     pub(super) fn on(node: Node) -> Self {
         Self {
-            dispatcher: Dispatcher::start(node.clone(), allow_loopback()),
+            dispatcher: Dispatcher::start(node.clone(), crate::dispatcher::Options::new(allow_loopback())),
             node,
         }
     }
@@ -71,7 +71,7 @@ impl Broker {
     pub(super) async fn restart_dispatcher(&mut self, options: Options) {
         // The new one first looks for subscriptions after a pause, by which time the old one has been told to
         // stop.
-        let new = Dispatcher::start_with(self.node.clone(), options);
+        let new = Dispatcher::start(self.node.clone(), options);
         std::mem::replace(&mut self.dispatcher, new).shutdown().await;
     }
 
@@ -104,10 +104,18 @@ impl Broker {
     }
 
     pub(super) async fn subscribe(&self, queue: &QueueRef, request: SubscribeRequest) -> ResourceId {
-        crate::subscribe(&self.node, &allow_loopback(), queue, request, None)
-            .await
-            .unwrap()
-            .id
+        crate::subscribe(
+            &self.node,
+            &allow_loopback(),
+            queue,
+            request,
+            Default::default(),
+            false,
+            None,
+        )
+        .await
+        .unwrap()
+        .id
     }
 
     /// The body is the idempotency key, so that the send can be retried during an election.

@@ -41,7 +41,16 @@ async fn idempotency_key_covers_the_secret() {
     let subscribe = async |secret: &str| {
         let mut request = to(&receiver);
         request.secret = Some(secret.into());
-        crate::subscribe(&broker.node, &allow_loopback(), &queue, request, Some("key")).await
+        crate::subscribe(
+            &broker.node,
+            &allow_loopback(),
+            &queue,
+            request,
+            Default::default(),
+            false,
+            Some("key"),
+        )
+        .await
     };
     assert_eq!(subscribe("a").await.unwrap().id, subscribe("a").await.unwrap().id);
     assert_eq!(

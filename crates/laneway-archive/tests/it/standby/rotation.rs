@@ -51,7 +51,7 @@ async fn send_job(node: &Node) -> JobId {
         ..Outgoing::default()
     };
     let queue = QueueRef::new(DEFAULT_PROJECT, "jobs");
-    let sent = node.message_queues().send_outgoing(&queue, vec![job], None);
+    let sent = node.message_queues().send(&queue, vec![job], None);
     sent.await.unwrap().remove(0).unwrap().job.unwrap()
 }
 
@@ -67,12 +67,14 @@ async fn finish_job(node: &Node) {
         lenient: false,
     };
     let acked = api
-        .settle_with(
+        .settle(
             &queue,
-            ack,
-            vec![laneway_node::internal::jobs::Extras::of_value(Some(
-                "result".into(),
-            ))],
+            SettleRequest {
+                extras: vec![laneway_node::internal::jobs::Extras::of_value(Some(
+                    "result".into(),
+                ))],
+                ..ack
+            },
             None,
         )
         .await;

@@ -45,14 +45,14 @@ async fn ack_and_pop(
     let acks = ack::admit_batch(gateway, &parts.headers, &mut received).await?;
 
     let (queue, group, ids) = (queue_name(&pop.source), Arc::clone(&pop.group), ack::ids(&acks));
-    let context = gateway.receive_context();
+    pop.context = gateway.receive_context().clone();
     let (replies, popped) = if ids.is_empty() {
         (
             Vec::new(),
-            gateway.node.pop_for(pop, context, std::future::pending()).await?,
+            gateway.node.pop_until(pop, std::future::pending()).await?,
         )
     } else {
-        gateway.node.ack_and_pop(acks, pop, context).await?
+        gateway.node.ack_and_pop(acks, pop).await?
     };
     let mut end = br#","acks":"#.to_vec();
     serde_json::to_writer(&mut end, &ack::results(gateway, &ids, &replies)?)

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use laneway_node::PushItem;
 use laneway_node::access::{Denied, Principal};
+use laneway_node::internal::Controls;
 use laneway_node::internal::state::{MessageOp, MessageOpAction, MessageRollback};
-use laneway_node::internal::{Accepted, Controls};
-use laneway_node::messages::{Attribute, DEFAULT_PROJECT, ErrorCode, NewMessage, Queue, QueueKey, QueueRef};
+use laneway_node::messages::{
+    Attribute, DEFAULT_PROJECT, ErrorCode, NewMessage, Queue, QueueKey, QueueRef, SentMessage,
+};
 use laneway_wire::limits::LANE_DEFAULT;
 use laneway_wire::state::{
     AckOperation, AnyResult, MESSAGE_OPERATIONS_MAX, MessageOperationResult, RawOperations, SendOperation,
@@ -211,9 +213,12 @@ pub(super) fn result<'a>(
     index: usize,
     kind: Kind,
     op: &MessageOp,
-    accepted: Option<&Accepted>,
+    accepted: Option<&SentMessage>,
 ) -> AnyResult<'a> {
-    let (sent, job) = (accepted.map(|it| it.sent), accepted.and_then(Accepted::job_ref));
+    let (sent, job) = (
+        accepted.map(|it| it.sent),
+        accepted.and_then(SentMessage::job_ref),
+    );
     let (success, queue_name) = (true, name_of(op));
     if !op.is_send() {
         return AnyResult::Message(MessageOperationResult::AckMessage {

@@ -45,7 +45,9 @@ impl Jobs {
     pub fn append<'a>(&'a self, queue: &'a QueueRef, items: &'a [NewEntries]) -> Response<'a, Results> {
         Box::pin(async move {
             validate::batch("receipts", items.len()).map_err(failed)?;
-            let appended = self.messages.on_queue(queue, move |queue| self.append_in(queue, items));
+            let appended = self
+                .messages
+                .on_queue(queue, move |queue| self.append_in(queue, items));
             appended.await.map_err(failed)
         })
     }
@@ -65,11 +67,13 @@ impl Jobs {
             .iter()
             .map(|(index, item)| (*index, item.receipt))
             .collect();
-        let appended = self.messages.by_partition(all, &pending, usize::MAX, |route, part: Part| {
-            let items = part.iter().map(|(index, _)| sealed[index].clone()).collect();
-            let queue = queue.queue_id();
-            Box::pin(self.append_by(route, AppendEntries { queue, items }))
-        });
+        let appended = self
+            .messages
+            .by_partition(all, &pending, usize::MAX, |route, part: Part| {
+                let items = part.iter().map(|(index, _)| sealed[index].clone()).collect();
+                let queue = queue.queue_id();
+                Box::pin(self.append_by(route, AppendEntries { queue, items }))
+            });
         appended.await
     }
 

@@ -55,7 +55,10 @@ impl Jobs {
     pub fn forget_memos<'a>(&'a self, job: &'a JobView) -> Response<'a, ()> {
         Box::pin(async move {
             self.router.catalog_up_to_date().await?;
-            let Some(queue) = self.messages.catalog(|catalog| catalog.queue(job.record.queue).cloned()) else {
+            let Some(queue) = self
+                .messages
+                .catalog(|catalog| catalog.queue(job.record.queue).cloned())
+            else {
                 let text = "the job's queue was deleted, so no run can use its memos";
                 return Err(failed(Error::new(ErrorCode::QueueNotFound, text)));
             };

@@ -215,7 +215,11 @@ impl Jobs {
             }
             let (new, mut blob) = self.frames(jobs, &queues)?;
             let options = jobs.iter().zip(&queues).map(|(placed, queue)| {
-                Ok::<_, RequestError>(self.messages.describe(queue, &placed.job.outgoing)?.write(&mut blob))
+                Ok::<_, RequestError>(
+                    self.messages
+                        .describe(queue, &placed.job.outgoing)?
+                        .write(&mut blob),
+                )
             });
             let options = options.collect::<Result<Vec<_>, _>>()?;
             let bytes = plan_bytes + MEMBER_RECORD_BYTES * jobs.len() as u64 + blob.len() as u64;

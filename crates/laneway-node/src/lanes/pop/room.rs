@@ -10,8 +10,8 @@ use laneway_replica::partition::ClaimAsk;
 
 use super::sources::PopQueue;
 use super::{Claim, named_lane};
-use crate::api::{POP_LANES_MAX, PopLanes, PopRequest};
-use crate::lanes::PopReply;
+use crate::api::{POP_LANES_MAX, PopLanes};
+use crate::lanes::{PopReply, PopRequest};
 use crate::waiting::lost::ReceiveIds;
 
 /// The lease of an auto-ack pop, which covers reading and settling. If this process dies in between, the

@@ -18,9 +18,9 @@ use tokio::time::Instant;
 use super::room::Capacity;
 use super::sources::{PopQueue, Sources};
 use super::{LeaderTimeout, empty_reply, named_lane};
-use crate::api::{ErrorClass, ErrorCode, PopLanes, PopRequest, RequestError};
+use crate::api::{ErrorClass, ErrorCode, PopLanes, RequestError};
 use crate::lanes::rates::{Grant, Permit};
-use crate::lanes::{Lanes, PopReply};
+use crate::lanes::{Lanes, PopReply, PopRequest};
 use crate::routing::{Route, RouteError, Target, after_another_attempt};
 use crate::waiting::context::ReceiveContext;
 use crate::waiting::{Probe, Waiter};
@@ -28,7 +28,6 @@ use crate::waiting::{Probe, Waiter};
 pub(super) struct Round<'a> {
     lanes: &'a Lanes,
     request: &'a PopRequest,
-    context: &'a ReceiveContext,
     sources: &'a Sources,
     timeout: LeaderTimeout,
     /// All messages of a response come from one queue.
@@ -63,14 +62,12 @@ impl<'a> Round<'a> {
     pub(super) fn new(
         lanes: &'a Lanes,
         request: &'a PopRequest,
-        context: &'a ReceiveContext,
         sources: &'a Sources,
         timeout: LeaderTimeout,
     ) -> Self {
         Self {
             lanes,
             request,
-            context,
             sources,
             timeout,
             batch: None,
@@ -276,7 +273,7 @@ impl<'a> Round<'a> {
         let mut claim = batch.capacity.claim(
             &self.lanes.replicas,
             self.request,
-            &self.context.ids,
+            &ReceiveContext::of(&self.request.context).ids,
             queue,
             target.partition(),
         );
@@ -296,7 +293,12 @@ impl<'a> Round<'a> {
         let messages = self.allowance(queue.id).await?;
         Some(Batch {
             queue: queue.id,
-            capacity: Capacity::new(self.request, &self.context.ids, queue, messages),
+            capacity: Capacity::new(
+                self.request,
+                &ReceiveContext::of(&self.request.context).ids,
+                queue,
+                messages,
+            ),
             reply: empty_reply(self.request, std::slice::from_ref(queue)),
         })
     }

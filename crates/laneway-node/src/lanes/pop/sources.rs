@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{LeaderTimeout, named_lane};
-use crate::api::{ErrorCode, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
-use crate::lanes::Lanes;
+use crate::api::{ErrorCode, PopSource, QUEUE_MODE_GROUP, RequestError};
+use crate::lanes::{Lanes, PopRequest};
 use crate::quotas::DEFAULT_PROJECT;
 use crate::routing::catalog::not_taken_everywhere;
 use crate::waiting::Interest;
@@ -200,7 +200,8 @@ impl Lanes {
     }
 
     /// Lists the pop's caller among the consumers of its queues.
-    pub(super) fn record_contact(&self, request: &PopRequest, context: &ReceiveContext, sources: &Sources) {
+    pub(super) fn record_contact(&self, request: &PopRequest, sources: &Sources) {
+        let context = ReceiveContext::of(&request.context);
         let source = match (&request.source, sources.queues.first()) {
             (PopSource::Discovery { namespace, task }, _) => Source::Filter(QueueFilter {
                 namespace: namespace.as_deref().map(str::to_owned),

@@ -6,9 +6,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use laneway_core::ids::QueueId;
 
 use super::sources::Sources;
-use crate::api::{PopRequest, PopSource};
-use crate::lanes::Lanes;
+use crate::api::PopSource;
 use crate::lanes::rates::Grant;
+use crate::lanes::{Lanes, PopRequest};
 use crate::waiting::Interest;
 
 impl Lanes {

@@ -12,8 +12,8 @@ use laneway_core::settings::GroupStart;
 
 use super::round::Round;
 use super::{LeaderTimeout, empty_reply};
-use crate::api::{AckReply, PopRequest, QUEUE_MODE_GROUP, RequestError};
-use crate::lanes::{Lanes, PopReply};
+use crate::api::{AckReply, QUEUE_MODE_GROUP, RequestError};
+use crate::lanes::{Lanes, PopReply, PopRequest};
 use crate::waiting::context::ReceiveContext;
 
 impl Lanes {
@@ -23,7 +23,6 @@ impl Lanes {
     pub(crate) async fn pop_with_acks(
         &self,
         mut request: PopRequest,
-        context: &ReceiveContext,
         acks: impl Future<Output = Result<Vec<AckReply>, RequestError>>,
         lanes: BTreeSet<LaneId>,
     ) -> Result<(Vec<AckReply>, PopReply), RequestError> {
@@ -43,12 +42,12 @@ impl Lanes {
         let mut partitions: Vec<_> = acked.keys().copied().collect();
         let mut remote = 0..1;
         partitions.retain(|id| self.replicas.leads(*id) || remote.next().is_some());
-        let (acks, mut reply) = join(acks, self.pop_ready(&request, context, &partitions)).await;
+        let (acks, mut reply) = join(acks, self.pop_ready(&request, &partitions)).await;
         let acks = acks?;
         // At a remote leader the claim can overtake the acks that free its lane.
         if matches!(reply, Ok(None)) && acks.iter().any(|ack| ack.lease_released) {
             let partitions = Box::pin(self.with_more_messages(acked, &request.group)).await;
-            reply = self.pop_ready(&request, context, &partitions).await;
+            reply = self.pop_ready(&request, &partitions).await;
         }
         let reply = reply.ok().flatten();
         Ok((acks, reply.unwrap_or_else(|| empty_reply(&request, &[]))))
@@ -85,14 +84,13 @@ impl Lanes {
     async fn pop_ready(
         &self,
         request: &PopRequest,
-        context: &ReceiveContext,
         acked: &[PartitionId],
     ) -> Result<Option<PopReply>, RequestError> {
         let timeout = LeaderTimeout::new(None, Duration::ZERO);
         let sources = self.sources(request, None, timeout).await?;
-        self.record_contact(request, context, &sources);
+        self.record_contact(request, &sources);
         let waiter = self.waiters.wait_for(sources.interest.clone());
-        let mut round = Round::new(self, request, context, &sources, timeout);
+        let mut round = Round::new(self, request, &sources, timeout);
         round.claim_ready(&waiter, true).await;
         round.claim_if_empty(acked).await;
         let mut reply = round.take_reply().await?;

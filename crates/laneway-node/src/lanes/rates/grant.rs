@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::bucket::Decision;
 use super::leader::{Action, UseBurstTokens, UseTokens};
 use super::{Key, Limit};
-use crate::api::{PopRequest, RequestError};
-use crate::lanes::Lanes;
+use crate::api::RequestError;
+use crate::lanes::{Lanes, PopRequest};
 use crate::routing::RouteTable;
 
 /// Added at random to each wait, so that the node closest to the bucket does not get every token.

@@ -14,9 +14,8 @@ use super::log::{self, JobLog, LOG_BYTES_MAX};
 use super::request::ARGUMENT_BYTES_MAX;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
-use crate::messages::Messages;
 use crate::messages::leader::Leader;
-use crate::messages::outgoing::Accepted;
+use crate::messages::{Messages, SentMessage};
 use crate::routing::AtLeader;
 
 pub const RESULT_BYTES_MAX: usize = 1 << 20;
@@ -244,9 +243,9 @@ impl AtLeader for HasJob {
 impl Messages {
     /// Takes the job's id from each duplicate whose first message is no job. The send has succeeded, so an id
     /// that cannot be checked stays.
-    pub(crate) async fn confirm_duplicates(&self, all: Vec<&mut Accepted>) {
+    pub(crate) async fn confirm_duplicates(&self, all: Vec<&mut SentMessage>) {
         let mut calls = Vec::new();
-        for Accepted { job, .. } in all.into_iter().filter(|it| it.is_duplicate_job()) {
+        for SentMessage { job, .. } in all.into_iter().filter(|it| it.is_duplicate_job()) {
             calls.extend(job.map(|id| async move {
                 if self.router.at_slot(id.slot(), HasJob(id)).await == Ok(false) {
                     *job = None;

@@ -123,7 +123,7 @@ impl Messages {
             queue,
             request: &SettleRequest {
                 receipts: Vec::new(),
-                lenient: false,
+                lenient: false, extras: Vec::new()
             },
             extras,
             replay_key: None,

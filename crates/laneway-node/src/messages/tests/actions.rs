@@ -19,7 +19,7 @@ async fn prepare(fixture: &Fixture, action: JobAction) {
     };
     job.job.retry.attempts_max = Some(if action == JobAction::Replay { 1 } else { 2 });
     let jobs = vec![job; JOBS as usize];
-    api.send_outgoing(&queue, jobs, None).await.unwrap();
+    api.send(&queue, jobs, None).await.unwrap();
     let nack = SettleAction::Nack {
         delay_seconds: Some(500),
         error: None,

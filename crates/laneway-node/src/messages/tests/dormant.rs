@@ -22,11 +22,7 @@ async fn a_full_node_makes_waiting_and_dead_jobs_dormant() {
         keep_seconds: Some(600),
         ..Outgoing::default()
     };
-    fixture
-        .api()
-        .send_outgoing(&queue, vec![job; 30], None)
-        .await
-        .unwrap();
+    fixture.api().send(&queue, vec![job; 30], None).await.unwrap();
     let leased = fixture.receive("q", 10).await;
 
     let memory = fixture.node.memory();

@@ -61,7 +61,7 @@ impl Fixture {
         );
         let id = self
             .api()
-            .start_redrive_with(&dlq, new, on_expired, None)
+            .start_redrive(&dlq, new, on_expired, None)
             .await
             .unwrap()
             .id;

@@ -23,7 +23,7 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
     };
     // The keys scatter the jobs over the slots.
     for key in 0..16 {
-        api.send_outgoing(&queue, vec![job.clone()], Some(&key.to_string()))
+        api.send(&queue, vec![job.clone()], Some(&key.to_string()))
             .await
             .unwrap();
     }
@@ -31,9 +31,9 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
         let request = SettleRequest {
             receipts: vec![(receipt.to_string(), action)],
             lenient: false,
+            extras: vec![Extras::of_value(Some(value.into()))],
         };
-        let extras = vec![Extras::of_value(Some(value.into()))];
-        let results = api.settle_with(&queue, request, extras, None).await;
+        let results = api.settle(&queue, request, None).await;
         assert_eq!(results, Ok(vec![Ok(())]));
     };
     let receive = async || {
@@ -44,13 +44,7 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
                 visibility_seconds: Some(9_000),
                 ..ReceiveRequest::default()
             };
-            let delivered = api.receive_delivered(
-                &queue,
-                request,
-                ReceiveMode::Key(None),
-                ReceiveContext::empty(),
-                pending(),
-            );
+            let delivered = api.receive_until(&queue, request, ReceiveMode::Key(None), pending());
             all.extend(delivered.await.unwrap());
         }
         all
@@ -77,7 +71,13 @@ async fn progress_and_results_survive_a_split_and_end_a_wait() {
             (JobState::Succeeded, Some(Bytes::from("7")))
         );
         assert_eq!(
-            fixture.node.jobs().job("other", job.id, 0, pending()).await.unwrap_err().code,
+            fixture
+                .node
+                .jobs()
+                .job("other", job.id, 0, pending())
+                .await
+                .unwrap_err()
+                .code,
             "job_not_found"
         );
     }
@@ -100,7 +100,12 @@ async fn pages_list_each_workflow_of_the_project_once() {
             steps: vec![step],
             ..WorkflowRequest::default()
         };
-        let (status, _) = fixture.node.jobs().create_workflow(project, new, None).await.unwrap();
+        let (status, _) = fixture
+            .node
+            .jobs()
+            .create_workflow(project, new, None)
+            .await
+            .unwrap();
         expected.extend(project.is_empty().then_some((status.workflow.created, status.id)));
     }
     expected.sort_unstable_by(|a, b| b.cmp(a));

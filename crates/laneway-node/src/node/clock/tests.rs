@@ -183,9 +183,7 @@ async fn send_at(node: &Node, time: WallTime) -> MessageId {
     outgoing.controls.due = Some(Due::At(time));
     let key = time.0.to_string();
     let send = async || {
-        let results = api
-            .send_outgoing(&queue, vec![outgoing.clone()], Some(&key))
-            .await;
+        let results = api.send(&queue, vec![outgoing.clone()], Some(&key)).await;
         Some(results.ok()?.remove(0).ok()?.sent.id)
     };
     let id = eventually(&send).await;

@@ -146,9 +146,7 @@ async fn receive_with_key(node: &Node, key: usize) -> Vec<Delivered> {
     };
     let (queue, key) = (QueueRef::new("", "q"), key.to_string());
     let (mode, stop) = (ReceiveMode::Key(Some(&key)), Box::pin(std::future::pending()));
-    let received =
-        node.message_queues()
-            .receive_delivered(&queue, request, mode, ReceiveContext::empty(), stop);
+    let received = node.message_queues().receive_until(&queue, request, mode, stop);
     received.await.unwrap()
 }
 
@@ -172,7 +170,7 @@ async fn receive_that_is_repeated_after_a_finalize_gets_the_same_job() {
         keep_seconds: Some(600),
         ..Outgoing::default()
     };
-    api.send_outgoing(&QueueRef::new("", "q"), vec![job; 6], None)
+    api.send(&QueueRef::new("", "q"), vec![job; 6], None)
         .await
         .unwrap();
     let mut first = Vec::new();

@@ -20,7 +20,7 @@ async fn replacement_does_not_wait_for_the_backoff_of_its_predecessor() {
         };
         let sent = q
             .api
-            .send_outgoing(&q.queue, vec![(numbered(number), controls).into()], None);
+            .send(&q.queue, vec![(numbered(number), controls).into()], None);
         sent.await.unwrap().remove(0).unwrap();
     };
     replace(1).await;

@@ -104,7 +104,7 @@ async fn end_of_a_job_reaches_nodes_without_its_replica_at_once() {
         keep_seconds: Some(60),
         ..Outgoing::default()
     };
-    let sent = queue.api.send_outgoing(&queue.queue, vec![job], None).await;
+    let sent = queue.api.send(&queue.queue, vec![job], None).await;
     let id = sent.unwrap().remove(0).unwrap().job.unwrap();
     let waits = (0..4).map(|at| {
         cluster

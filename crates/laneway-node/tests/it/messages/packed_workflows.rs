@@ -97,11 +97,12 @@ impl Client {
                     .iter()
                     .map(|it| Extras::of_value(Some(it.0.clone().into())));
                 let (results, lenient) = (results.collect(), false);
-                let request = SettleRequest { receipts, lenient };
-                self.api
-                    .settle_with(&self.queue, request, results, None)
-                    .await
-                    .unwrap();
+                let request = SettleRequest {
+                    receipts,
+                    lenient,
+                    extras: results,
+                };
+                self.api.settle(&self.queue, request, None).await.unwrap();
             }
             self.workflow(id).await.unwrap().workflow.ended.is_some()
         })

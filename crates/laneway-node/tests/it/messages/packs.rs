@@ -71,7 +71,7 @@ impl History {
         let Client { api, queue, .. } = &self.queue;
         let key = fresh_key();
         retry(async || {
-            let sent = api.send_outgoing(queue, numbers.clone().map(job).collect(), Some(&key));
+            let sent = api.send(queue, numbers.clone().map(job).collect(), Some(&key));
             let sent = sent.await?.into_iter();
             sent.map(|it| it.map(|it| (it.job.unwrap(), it.sent.duplicate)))
                 .collect()

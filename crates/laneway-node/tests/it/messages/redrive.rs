@@ -113,7 +113,11 @@ async fn cancelled_redrive_leaves_the_rest_in_place() {
     };
     let id = dlq.start_redrive(slow.clone()).await.id;
     assert_eq!(
-        code(dlq.api.start_redrive(&dlq.queue, slow, None).await),
+        code(
+            dlq.api
+                .start_redrive(&dlq.queue, slow, OnExpired::Drop, None)
+                .await
+        ),
         Some(ErrorCode::RedriveActive)
     );
     dlq.await_redrive(id, |redrive| redrive.counts.moved > 0).await;

@@ -49,9 +49,9 @@ async fn send_at(node: &Node, queue: &Client, number: u32, priority: u8) {
         priority,
         ..Controls::default()
     };
-    let sent =
-        node.message_queues()
-            .send_outgoing(&queue.queue, vec![(numbered(number), controls).into()], None);
+    let sent = node
+        .message_queues()
+        .send(&queue.queue, vec![(numbered(number), controls).into()], None);
     sent.await.unwrap().remove(0).unwrap();
 }
 
@@ -183,7 +183,7 @@ async fn batch_from_all_leaders_takes_one_remote_lease() {
     assert_eq!(payloads(&popped).len(), 40);
 
     cluster.settle().await;
-    let both = node.ack_and_pop(acks(&popped), wide_pop(40), ReceiveContext::empty());
+    let both = node.ack_and_pop(acks(&popped), wide_pop(40));
     let (acked, next) = within(2.9, both).await.unwrap();
     assert!(acked.iter().all(|ack| ack.lease_released) && next.lanes.is_empty());
     cluster.stop().await;

@@ -70,7 +70,7 @@ async fn send_controlled(
     let key = format!("laneway-slot-{}.{}", first / count % 4 * 17, fresh_key());
     let sent = queue
         .api
-        .send_outgoing(
+        .send(
             &queue.queue,
             (first..first + count).map(job).collect(),
             Some(&key),

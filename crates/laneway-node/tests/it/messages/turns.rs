@@ -38,7 +38,7 @@ async fn send(queue: &Client, number: u32, priority: u8) {
         ..Controls::default()
     };
     let outgoing = vec![(numbered(number), controls).into()];
-    let sent = queue.api.send_outgoing(&queue.queue, outgoing, None).await;
+    let sent = queue.api.send(&queue.queue, outgoing, None).await;
     sent.unwrap().remove(0).unwrap();
 }
 

@@ -395,7 +395,7 @@ impl Client {
         until("sending a job", STEP_MAX, async || {
             let batch = vec![(message.clone(), job.clone()).into()];
             let sent = self.broker.on_queue(queue, Some(&key), async |api, queue, key| {
-                Ok(api.send_outgoing(queue, batch, key).await?.remove(0)?.sent)
+                Ok(api.send(queue, batch, key).await?.remove(0)?.sent)
             });
             sent.await.map_err(text)
         })

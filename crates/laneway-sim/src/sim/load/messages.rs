@@ -1,5 +1,6 @@
 //! Runs the message-queue scenarios against the node's Rust API.
 
+use laneway_core::internal::OnExpired;
 use laneway_node::ErrorClass;
 use laneway_node::internal::Setting;
 use laneway_node::messages::{
@@ -245,7 +246,7 @@ impl MessageBroker for SimBroker {
             ..NewRedrive::default()
         };
         let started = self.on_queue(queue, Some(key), async |api, queue, key| {
-            api.start_redrive(queue, new, key).await
+            api.start_redrive(queue, new, OnExpired::Drop, key).await
         });
         Ok(started.await?.id.to_string())
     }

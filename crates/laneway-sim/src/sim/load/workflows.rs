@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join3, try_join5};
+use laneway_core::internal::OnExpired;
 use laneway_core::internal::jobs::{Confirms, NackReason};
 use laneway_node::internal::jobs::{
     AttemptEnd, Extras, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
@@ -21,13 +22,13 @@ use laneway_node::internal::jobs::{
 use laneway_node::internal::workflows::{
     StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
 };
-use laneway_node::internal::{Accepted, Delivered, Limit, Outgoing, ReceiveContext, ReceiveMode};
+use laneway_node::internal::{Delivered, Limit, Outgoing, ReceiveContext, ReceiveMode};
+use laneway_node::jobs::Jobs;
 use laneway_node::messages::{
     DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueuePatch, QueueRef, ReceiveRequest,
-    ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
+    ReceivedMessage, SentMessage, SettleAction, SettleError, SettleRequest, WallTime,
 };
 use laneway_node::{ErrorClass, RequestError};
-use laneway_node::jobs::Jobs;
 
 use super::client::Client;
 use super::jobs::text;
@@ -387,7 +388,10 @@ impl Run {
             // It is refused while the last one runs.
             let redrive = client.broker.call(async move |node| {
                 let messages = node.message_queues();
-                Ok(messages.start_redrive(&queue, NewRedrive::default(), None).await.is_ok())
+                Ok(messages
+                    .start_redrive(&queue, NewRedrive::default(), OnExpired::Drop, None)
+                    .await
+                    .is_ok())
             });
             if redrive.await.result.map_err(text)? {
                 client.broker.shared.count("workflow replayed");
@@ -460,7 +464,12 @@ impl Run {
         Ok(status)
     }
 
-    async fn send_job(&self, client: &mut Client, job: JobRequest, key: Option<&str>) -> Checked<Accepted> {
+    async fn send_job(
+        &self,
+        client: &mut Client,
+        job: JobRequest,
+        key: Option<&str>,
+    ) -> Checked<SentMessage> {
         until("sending a job", STEP_MAX, async || {
             let batch = vec![Outgoing {
                 keep_seconds: Some(86_400),
@@ -468,7 +477,7 @@ impl Run {
                 ..self.step_job("work").outgoing
             }];
             let sent = client.broker.on_queue(&self.queue, key, async |api, queue, key| {
-                api.send_outgoing(queue, batch, key).await?.remove(0)
+                api.send(queue, batch, key).await?.remove(0)
             });
             sent.await.map_err(text)
         })
@@ -478,26 +487,27 @@ impl Run {
     async fn work(&self, mut client: Client) -> Checked {
         while !self.is_done.get() {
             client.pause(20..=200).await;
-            let request = ReceiveRequest {
-                messages_max: 1,
-                wait_seconds: Some(2),
-                visibility_seconds: Some(VISIBILITY_SECONDS),
-                ..ReceiveRequest::default()
-            };
             let confirms = if client.chance(80) {
                 Confirms::Last
             } else {
                 Confirms::Nothing
             };
+            let context = ReceiveContext {
+                confirms,
+                ..ReceiveContext::default()
+            };
+            let request = ReceiveRequest {
+                messages_max: 1,
+                wait_seconds: Some(2),
+                visibility_seconds: Some(VISIBILITY_SECONDS),
+                context: Some(context.into()),
+                ..ReceiveRequest::default()
+            };
             let receive = client
                 .broker
                 .on_queue(&self.queue, None, async move |api, queue, _| {
                     let stop = Box::pin(pending());
-                    let context = ReceiveContext {
-                        confirms,
-                        ..ReceiveContext::default()
-                    };
-                    api.receive_delivered(queue, request, ReceiveMode::Key(None), &context, stop)
+                    api.receive_until(queue, request, ReceiveMode::Key(None), stop)
                         .await
                 });
             let invoked = now_us();
@@ -534,12 +544,12 @@ impl Run {
         let request = SettleRequest {
             receipts: vec![(received.receipt.to_string(), action)],
             lenient: false,
+            extras: vec![Extras::of_reason(NackReason::Release)],
         };
         let release = client
             .broker
             .on_queue(&self.queue, None, async move |api, queue, _| {
-                let extras = vec![Extras::of_reason(NackReason::Release)];
-                api.settle_with(queue, request, extras, None).await
+                api.settle(queue, request, None).await
             });
         drop(release.await);
     }
@@ -635,10 +645,10 @@ impl Run {
         let request = SettleRequest {
             receipts: vec![(receipt.to_owned(), action)],
             lenient: false,
+            extras: vec![Extras::of_value(Some(value.clone()))],
         };
-        let extras = vec![Extras::of_value(Some(value.clone()))];
         let report = client.broker.on_queue(&self.queue, None, async |api, queue, _| {
-            api.settle_with(queue, request, extras, None).await
+            api.settle(queue, request, None).await
         });
         match report.await.ok()?.remove(0) {
             Ok(()) => Some(true),
@@ -654,9 +664,7 @@ impl Client {
         &mut self,
         work: impl AsyncFnOnce(&Jobs) -> Result<T, RequestError> + 'static,
     ) -> Checked<T> {
-        let sent = self
-            .broker
-            .call(async move |node| Ok(work(node.jobs()).await));
+        let sent = self.broker.call(async move |node| Ok(work(node.jobs()).await));
         sent.await.result.map_err(text)?.map_err(|error| {
             let why = format!("{}: {}", error.code, error.message);
             if matches!(

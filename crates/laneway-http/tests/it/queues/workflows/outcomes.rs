@@ -340,18 +340,17 @@ async fn log_that_finds_no_memory_is_marked_and_counted() {
         dropped: 0,
         lines: vec![LogLine::new(1, "lost".to_owned())],
     };
-    let request = SettleRequest {
-        receipts: vec![(log.receipt.to_string(), SettleAction::Ack)],
-        lenient: false,
-    };
     let extras = Extras {
         log: Some(log.into()),
         ..Default::default()
     };
+    let request = SettleRequest {
+        receipts: vec![(log.receipt.to_string(), SettleAction::Ack)],
+        lenient: false,
+        extras: vec![extras],
+    };
     let queue = QueueRef::new("default", "q");
-    let ack = node
-        .message_queues()
-        .settle_with(&queue, request, vec![extras], None);
+    let ack = node.message_queues().settle(&queue, request, None);
     assert_eq!(budget.scope(ack).await.0, Ok(vec![Ok(())]));
     let job = job_of(broker, &message).await;
     assert_eq!(job["state"], "succeeded");

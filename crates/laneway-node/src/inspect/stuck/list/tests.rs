@@ -8,10 +8,9 @@ use laneway_core::settings::GroupStart;
 use super::*;
 use crate::Node;
 use crate::access::Principal;
-use crate::api::{
-    AckItem, AckRequest, PopLanes, PopRequest, PopSource, PushItem, PushRequest, QUEUE_MODE_GROUP,
-};
+use crate::api::{AckItem, AckRequest, PopLanes, PopSource, PushItem, PushRequest, QUEUE_MODE_GROUP};
 use crate::internal::test_util::lone_node;
+use crate::lanes::PopRequest;
 use crate::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueueKey, QueuePatch, QueueRef, QueueType, ReceiveRequest,
     SettleAction, SettleRequest,

@@ -18,6 +18,7 @@ use crate::lanes::pop::sources::PopQueue;
 use crate::routing::Target;
 use crate::waiting::parallel::{Cutoff, take_spare};
 use crate::waiting::{Ticket, Waiter};
+use crate::waiting::context::ReceiveContext;
 
 const PARTS_MAX: usize = 16;
 
@@ -44,7 +45,7 @@ impl Round<'_> {
             let mut claim = part.claim(
                 &lanes.replicas,
                 self.request,
-                &self.context.ids,
+                &ReceiveContext::of(&self.request.context).ids,
                 queue,
                 ticket.partition,
             );

@@ -169,7 +169,7 @@ async fn send(client: &mut Client, count: u32, owed: &mut BTreeSet<Bytes>) -> bo
     let names: Vec<_> = (0..count).map(|_| client.request_id()).collect();
     let batch = names.iter().map(|name| job(name)).collect();
     let sent = client.broker.on_queue(SOURCE, None, async |api, queue, key| {
-        api.send_outgoing(queue, batch, key).await
+        api.send(queue, batch, key).await
     });
     let mut errors = Vec::new();
     match sent.await {

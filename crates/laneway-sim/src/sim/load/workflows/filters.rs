@@ -62,7 +62,7 @@ async fn send(client: &mut Client, queue: &str, tenant: &str) -> Checked {
         let sent = client
             .broker
             .on_queue(queue, Some(tenant), async |api, queue, key| {
-                let results = api.send_outgoing(queue, batch, key).await?;
+                let results = api.send(queue, batch, key).await?;
                 results.into_iter().try_for_each(|result| result.map(drop))
             });
         sent.await.map_err(text)

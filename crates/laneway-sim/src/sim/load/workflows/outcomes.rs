@@ -69,9 +69,8 @@ async fn attempt(run: &Run, client: &mut Client) -> Option<(Outcome, String)> {
     let receive = client
         .broker
         .on_queue(&run.queue, None, async move |api, queue, _| {
-            let (mode, context) = (ReceiveMode::Key(None), ReceiveContext::empty());
-            api.receive_delivered(queue, request, mode, context, Box::pin(pending()))
-                .await
+            let mode = ReceiveMode::Key(None);
+            api.receive_until(queue, request, mode, Box::pin(pending())).await
         });
     let Delivered { received, .. } = receive.await.ok()?.pop()?;
     let outcome = match (client.chance(50), client.chance(70)) {
@@ -97,8 +96,9 @@ async fn attempt(run: &Run, client: &mut Client) -> Option<(Outcome, String)> {
             let request = SettleRequest {
                 receipts: vec![(receipt, action)],
                 lenient: false,
+                extras,
             };
-            api.settle_with(queue, request, extras, None).await
+            api.settle(queue, request, None).await
         });
     settle.await.ok()?[0].is_ok().then_some((outcome, line))
 }

@@ -80,9 +80,8 @@ impl Worker {
             ..ReceiveRequest::default()
         };
         let receive = client.broker.on_queue(queue, None, async move |api, queue, _| {
-            let (mode, context) = (ReceiveMode::Key(None), ReceiveContext::empty());
-            api.receive_delivered(queue, request, mode, context, Box::pin(pending()))
-                .await
+            let mode = ReceiveMode::Key(None);
+            api.receive_until(queue, request, mode, Box::pin(pending())).await
         });
         let Some(Delivered {
             received,

@@ -106,14 +106,8 @@ async fn work(run: &Run, mut client: Client, saw_first: &Cell<Option<JobId>>) ->
         let receive = client
             .broker
             .on_queue(&run.queue, None, async move |api, queue, _| {
-                api.receive_delivered(
-                    queue,
-                    request,
-                    ReceiveMode::Key(None),
-                    ReceiveContext::empty(),
-                    Box::pin(pending()),
-                )
-                .await
+                api.receive_until(queue, request, ReceiveMode::Key(None), Box::pin(pending()))
+                    .await
             });
         for Delivered { received, job } in receive.await.unwrap_or_default() {
             let job = job.ok_or_else(|| format!("{received:?} is no job"))?;
