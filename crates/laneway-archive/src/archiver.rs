@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::background::Task;
-use laneway_node::internal::archive::{ARCHIVE_MISSING, ArchiveState, Fence, Shipped};
+use laneway_node::backup::archive::{ARCHIVE_MISSING, ArchiveState, Fence, Shipped};
 use laneway_node::{Node, RequestError};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use laneway_core::time::WallTime;
 use laneway_node::backup::OfflineError;
-use laneway_node::internal::follower::{Follower, Target};
+use laneway_node::follower::{Follower, Target};
 
 use crate::{Chain, Error, Plan, format_time};
 

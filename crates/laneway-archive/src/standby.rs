@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use laneway_core::time::WallTime;
 use laneway_node::backup::OfflineError;
-use laneway_node::internal::follower::{Follower, Target};
+use laneway_node::follower::{Follower, Target};
 use laneway_node::{EncryptionKey, ErrorClass, RequestError};
 use laneway_replica::clock::Clock;
 use laneway_wire::archive::{PromoteRequest, PromoteResponse, StandbyState, codes};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use laneway_core::time::WallTime;
-use laneway_node::internal::times::{self, Purpose};
+use laneway_node::times::{self, Purpose};
 
 /// Parses an RFC 3339 time. It must name its offset, because a guessed zone would restore the wrong hour.
 pub fn parse_time(text: &str) -> Result<WallTime, String> {

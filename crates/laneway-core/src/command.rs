@@ -17,6 +17,8 @@ use crate::slots::Split;
 use crate::time::{Stamps, WallTime};
 
 pub use nack::{Nack, NackContext, REASON_UNACKED, WithNacks};
+pub use recovery::RecoveryCommand;
+pub use redirect::FinishRedirect;
 
 /// One entry of a partition's log: stamps, commands, and one blob with the payload blocks of all of them.
 #[derive(Clone, Debug, PartialEq, Eq)]

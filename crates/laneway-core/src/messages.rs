@@ -5,11 +5,11 @@
 
 mod catalog;
 mod command;
-pub(crate) mod controls;
+pub mod controls;
 pub(crate) mod exceptions;
 pub(crate) mod forms;
-pub(crate) mod jobs;
-pub(crate) mod limits;
+pub mod jobs;
+pub mod limits;
 pub(crate) mod metadata;
 pub(crate) mod on_expired;
 pub(crate) mod queue;
@@ -17,13 +17,18 @@ pub(crate) mod redelivery;
 mod redrive;
 mod reply;
 mod rows;
-pub(crate) mod settlement;
+pub mod settlement;
 mod stored_group;
-pub(crate) mod workflows;
+pub mod workflows;
 
 pub use catalog::*;
 pub use command::*;
+pub use exceptions::{EXCEPTIONS_MAX, UNTIL_RESUMED};
+pub use forms::ReceivePlan;
+pub use metadata::{Flag, Park, Setting, SettingValue};
+pub use on_expired::OnExpired;
 pub use queue::*;
+pub use redelivery::{REDELIVERIES_MAX, YIELDS_MAX};
 pub use redrive::*;
 pub use reply::*;
 pub use rows::*;

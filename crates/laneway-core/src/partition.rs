@@ -55,6 +55,7 @@ pub use messages::{MessageCounts, MessageTables, MessageView};
 pub use query::{GroupView, LaneView};
 pub use ranking::StuckRanking;
 pub use scan::{LaneScan, Visit};
+pub use state::{ScopeSize, StateCounts};
 
 use crate::command::{Command, RegisterGroupV2};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId};

@@ -11,7 +11,7 @@ use laneway_storage::checkpoint::{check_checkpoint_bytes, check_manifest_bytes};
 use laneway_storage::codec::{decode_catalog_entry, decode_entry, frames};
 use laneway_storage::dedup::check_dedup_bytes;
 use laneway_storage::wal::fuzz_segment;
-use laneway_topics::internal::{FilterIndex, FilterPolicy, Scope, Subject};
+use laneway_topics::{FilterIndex, FilterPolicy, Scope, Subject};
 
 use crate::repair;
 

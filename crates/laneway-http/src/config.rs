@@ -7,7 +7,7 @@ use std::time::Duration;
 use laneway_core::settings::GroupStart;
 use laneway_node::budget::ResponseBudget;
 use laneway_tls::{Acceptor, Certificates};
-use laneway_topics::internal::Topics;
+use laneway_topics::Topics;
 use laneway_webhook::AddressPolicy;
 use laneway_wire::SecurityWarning;
 

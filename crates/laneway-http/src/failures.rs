@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join_all};
 use laneway_core::command::AckStatus;
-use laneway_core::internal::history::{self, Cause};
+use laneway_core::history::{self, Cause};
 use laneway_node::AckItem;
-use laneway_node::internal::{DescribeFailure, FailedDelivery, FailureSubject, failure_details};
+use laneway_node::dead_letters::{DescribeFailure, FailedDelivery, FailureSubject, failure_details};
 use laneway_wire::failures::{AckBatchDetails, ErrorDetails, Failure};
 
 use crate::error::ApiError;

@@ -75,10 +75,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
         }
         11 => {
             drop(stamp::parse_time("time", &text, stamp::Purpose::Action));
-            drop(laneway_node::internal::times::time_or_age(
-                &text,
-                stamp::Purpose::Listing,
-            ));
+            drop(laneway_node::times::time_or_age(&text, stamp::Purpose::Listing));
             laneway_node::spans::TraceParent::parse(bytes);
             if let Ok(value) = HeaderValue::from_bytes(bytes) {
                 let headers =

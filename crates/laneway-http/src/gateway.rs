@@ -10,9 +10,9 @@ use axum::http::request::Parts;
 use laneway_node::Node;
 use laneway_node::access::Principal;
 use laneway_node::budget::ResponseBudget;
-use laneway_node::internal::ReceiveContext;
 use laneway_node::memory::MemoryKind;
 use laneway_node::spans::{TRACEPARENT, TraceParent};
+use laneway_node::waiting::ReceiveContext;
 use tokio::sync::watch;
 
 use self::body::{BodyReader, Received};

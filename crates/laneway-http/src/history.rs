@@ -1,9 +1,7 @@
 //! What the routes of charts and counts share: the window, its gaps, and who may read an error.
 
 use laneway_node::access::{Permission, Principal};
-use laneway_node::internal::jobs::Failures;
-use laneway_node::internal::{Gap, Window};
-use laneway_node::messages::WallTime;
+use laneway_node::messages::{Failures, Gap, WallTime, Window};
 use laneway_wire::inspect::HistoryGap;
 
 use crate::error::ApiError;

@@ -11,8 +11,8 @@ pub(crate) mod stuck;
 pub(crate) mod tasks;
 pub(crate) mod workers;
 
+use laneway_node::Unsettled;
 use laneway_node::inspect::{Depth, Kind, Scope};
-use laneway_node::internal::Unsettled;
 use laneway_node::triage::ErrorGroup;
 use laneway_wire::inspect as wire;
 

@@ -1,6 +1,6 @@
 //! The word for a job's state, in responses and in the labels of metrics.
 
-use laneway_node::internal::jobs::JobState;
+use laneway_core::messages::jobs::JobState;
 use laneway_wire::workflows as wire;
 
 pub(crate) fn job_state(state: JobState) -> wire::JobState {

@@ -61,7 +61,7 @@ pub(crate) fn large_response<T: Serialize>(status: StatusCode, body: &T) -> Resp
 }
 
 pub(crate) fn large_text<T: Serialize>(body: &T) -> Bytes {
-    let mut text = laneway_node::internal::Buffer::with_capacity(256);
+    let mut text = laneway_node::Buffer::with_capacity(256);
     serde_json::to_writer(&mut text, body).expect("plain data is written to memory");
     text.into()
 }

@@ -4,8 +4,8 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::access::{Denied, Permission, Principal};
-use laneway_node::internal::schedules::{Change, Content, Definition, Missed, Schedule, Times};
 use laneway_node::messages::{ErrorCode, QueueKey};
+use laneway_node::schedules::{Change, Content, Definition, Missed, Schedule, Times};
 use laneway_wire::schedules as wire;
 
 use crate::audit_note::AuditNote;

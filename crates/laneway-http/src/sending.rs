@@ -1,12 +1,14 @@
 //! A message for a message queue, as `/v1` and transactions take it.
 
 use futures_util::future::try_join_all;
+use laneway_core::messages::controls::Due;
+use laneway_core::messages::jobs::{JobId, JobRef, JobRetry};
 use laneway_node::ErrorClass;
 use laneway_node::access::Principal;
-use laneway_node::internal::jobs::{JobId, JobRef, JobRequest, JobRetry};
-use laneway_node::internal::{Controls, Due, Outgoing, Unique};
 use laneway_node::jobs::Jobs;
-use laneway_node::messages::{Attribute, Backoff, MessageId, Messages, NewMessage, RetryPolicy};
+use laneway_node::messages::{
+    Attribute, Backoff, Controls, JobRequest, MessageId, Messages, NewMessage, Outgoing, RetryPolicy, Unique,
+};
 use laneway_wire::queues as wire;
 
 use crate::error::ApiError;

@@ -11,7 +11,7 @@ mod topic;
 
 use laneway_node::access::{AuditAction, Permission};
 use laneway_node::messages::PageRequest;
-use laneway_topics::internal as topics;
+use laneway_topics as topics;
 use serde_json::{Value, json};
 
 pub(crate) use self::subscription::confirm;

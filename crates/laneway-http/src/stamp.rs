@@ -1,8 +1,8 @@
 //! Times of day on the wire: RFC 3339 UTC, of one fixed width.
 
 use laneway_core::time::WallTime;
-use laneway_node::internal::times;
-pub(crate) use laneway_node::internal::times::Purpose;
+use laneway_node::times;
+pub(crate) use laneway_node::times::Purpose;
 use time::OffsetDateTime;
 
 use crate::names::quoted;

@@ -6,7 +6,7 @@ pub(crate) mod topic;
 
 use axum::extract::Request;
 use laneway_node::{ErrorClass, RequestError};
-use laneway_topics::internal::{Error, TopicRef, Topics};
+use laneway_topics::{Error, TopicRef, Topics};
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;

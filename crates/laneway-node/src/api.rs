@@ -26,6 +26,7 @@ use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 pub use cluster::{ClusterChange, ClusterChanged, ClusterGroup, ClusterMember, ClusterNode, ClusterStatus};
+pub use error_pattern::{common_error, error_pattern};
 pub use features::FeatureSupport;
 pub use lanes::{
     FetchRead, FetchRefusal, FetchRequest, Fetched, LaneListing, LanePage, WrittenLane, WrittenLanes,
@@ -42,6 +43,7 @@ pub use placement::{
     is_peer_address,
 };
 pub use traces::{Trace, TraceFilter, TraceName, TracePage};
+pub use unsettled::Unsettled;
 
 /// Name of the group of a pop that names none.
 pub const QUEUE_MODE_GROUP: &str = "__QUEUE_MODE__";

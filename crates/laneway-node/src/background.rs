@@ -23,8 +23,9 @@ use futures_util::future::{BoxFuture, FutureExt};
 use laneway_raft::Peers;
 use laneway_replica::Replicas;
 use laneway_replica::clock::Clock;
-use laneway_replica::internal::{ErrorSink, Fence, ReplicaTask, StartTask, Supervise, TASK_ERRORS};
+use laneway_replica::fence::Fence;
 use laneway_replica::partition::PartitionHandle;
+use laneway_replica::tasks::{ErrorSink, ReplicaTask, StartTask, Supervise, TASK_ERRORS};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -35,7 +36,7 @@ use self::health::Health;
 pub use self::health::TaskStats;
 pub(crate) use self::rounds::Next;
 pub use self::task::Task;
-pub use laneway_replica::internal::{report_error, report_request_error};
+pub use laneway_replica::tasks::{report_error, report_request_error};
 
 const RESTART_PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 

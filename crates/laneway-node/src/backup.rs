@@ -6,7 +6,7 @@
 //!
 //! Restore and recovery both leave one stopped node as the only voter of a cluster with a new id.
 
-pub(crate) mod archive;
+pub mod archive;
 mod archive_table;
 pub(crate) mod create;
 pub(crate) mod cut;
@@ -17,6 +17,9 @@ mod recover;
 pub(crate) mod restore;
 pub(crate) mod source;
 
+pub use self::cut::Moment;
+pub use self::hand_over::{FenceRow, HandOverError};
+pub use self::restore::restore_on;
 use laneway_raft::FeatureLevel;
 pub use laneway_storage::backup::{BackupError, BackupHeader, BackupSummary, verify};
 

@@ -39,7 +39,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+pub use self::advice::Avoid;
 use self::disk_latency::DiskLatency;
+pub use self::load::{HotSpot, NodeLoad, PartitionLoad};
+pub use self::operation::{Operation, OperationId};
+pub use self::overrides::{LeaderChange, LeaderOverrides};
+pub use self::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};
 use crate::api::{
     ClusterChange, ClusterChanged, ClusterGroup, ClusterMember, ClusterNode, ClusterStatus, ErrorClass,
     ErrorCode, RequestError,

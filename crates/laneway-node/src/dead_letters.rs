@@ -24,8 +24,10 @@ use laneway_core::time::WallTime;
 use laneway_replica::partition::PartitionHandle;
 use serde::{Deserialize, Serialize};
 
+pub use self::failures::{DescribeFailure, FailedDelivery, Subject as FailureSubject, failure_details};
 use self::filter::Predicate;
-use self::task::Source;
+pub use self::listing::DeadLetterScope;
+pub use self::task::{Source, TaskOptions};
 use crate::api::triage::{Letter, LetterId};
 use crate::api::{DeadLetterRef, Destination, ReplayReply, RequestError, RequestId};
 use crate::lanes::Lanes;

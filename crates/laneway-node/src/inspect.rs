@@ -4,7 +4,7 @@
 mod dead_letters;
 pub(crate) mod expiry;
 pub(crate) mod history;
-pub(crate) mod lookup;
+pub mod lookup;
 pub(crate) mod nodes;
 pub(crate) mod queues;
 mod realms;
@@ -18,9 +18,18 @@ pub(crate) mod workers;
 
 pub use crate::dead_letters::Kind;
 pub use dead_letters::{GroupedLetters, LetterPage, Resolved};
+pub use expiry::{BacklogOwner, RetentionSubject, TopicBacklogs};
+pub use history::QueuePoint;
 pub use nodes::NodeUsage;
 pub use queues::QueueSummary;
+pub use queues::{Figures, MessageQueueReport, QueueReport};
+pub use retention::LargeHistory;
+pub use stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
+pub use throughput::Throughput;
 pub use timeline::{Depth, Point};
+pub use timeouts::LateWorkflow;
+pub use warnings::Warnings;
+pub use workers::QueueWorkers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

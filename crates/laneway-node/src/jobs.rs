@@ -18,12 +18,23 @@ mod upkeep;
 mod wait;
 mod wake;
 mod watch;
-pub(crate) mod workflows;
+pub mod workflows;
 
 use std::sync::Arc;
 
 use laneway_replica::Replicas;
 
+pub use self::actions::{JobAction, MatchedJobs};
+pub use self::arguments::ArgumentsPart;
+pub use self::delete::DeletedBatch;
+pub use self::find::JobLabel;
+pub use self::lists::append::NewEntries;
+pub use self::lists::cursor::EventId;
+pub use self::lists::follow::{Follower, JobEvent};
+pub use self::lists::memos::Memo;
+pub use self::lists::{Entry, Run, Span};
+pub use self::select::{JobSelection, SelectedJobs};
+pub use self::states::CountedJobs;
 use crate::background::{Runner, Task};
 use crate::encryption::Keyring;
 use crate::messages::Messages;

@@ -28,8 +28,13 @@ pub(crate) mod stored;
 mod tests;
 mod whole;
 
+pub use annotations::Annotations;
 pub use claim_guard::PopReply;
+pub use dead_letters::Audience;
 pub use pop::request::PopRequest;
+pub use rates::GroupRate;
+pub use reports::page::Page;
+pub use reports::queues::QueuePage;
 
 use std::sync::Arc;
 

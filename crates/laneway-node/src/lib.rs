@@ -35,18 +35,17 @@ pub mod background;
 pub mod backup;
 pub mod bounded_json;
 pub mod budget;
-mod cluster;
+pub mod cluster;
 pub mod controls;
-mod dead_letters;
+pub mod dead_letters;
 pub mod dev;
 mod encryption;
 pub mod growth;
 mod hash;
 mod identity;
 pub mod inspect;
-pub mod internal;
 pub mod jobs;
-mod lanes;
+pub mod lanes;
 mod level_file;
 mod local_node;
 pub mod memory;
@@ -55,17 +54,20 @@ mod migrate;
 mod node;
 mod options;
 mod pacing;
-mod process;
-mod quotas;
+mod ports;
+pub mod process;
+pub mod quotas;
 pub mod registry;
 pub mod relay;
-mod routing;
-mod runtime;
-mod schedules;
-mod state;
-mod stuck;
-mod transactions;
-mod waiting;
+pub mod routing;
+pub mod runtime;
+pub mod schedules;
+pub mod state;
+pub mod stuck;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_util;
+pub mod transactions;
+pub mod waiting;
 
 pub use api::*;
 pub use identity::Resident;
@@ -74,22 +76,30 @@ pub use laneway_raft::{
     FeatureLevel, PeerListener, PeerStream, PeerTransport, SecuredStream, TcpTransport, offload,
     offload_future,
 };
+pub use laneway_raft::{offload_rest, rare_event, requeue};
 #[cfg(feature = "test-util")]
 pub use laneway_replica::clock::Clock;
+pub use laneway_replica::faults::PipelineFaults;
 pub use laneway_replica::journal::{Journal, JournalError, Records, read_journal};
 pub use laneway_replica::position::with_positions;
+pub use laneway_replica::seams::Seams;
 #[cfg(feature = "test-util")]
-pub use laneway_replica::seams::{OpenRows, OpenWal, Seams, WalDriver};
+pub use laneway_replica::seams::{OpenRows, OpenWal, WalDriver};
 pub use laneway_replica::spans;
 pub use laneway_storage::TooNew;
 #[cfg(feature = "failpoints")]
 pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};
+pub use laneway_storage::{Buffer, release_free_pages};
 pub use migrate::PeerBelowFloor;
+pub use node::dev::{DataAck, DataRequest, Injection};
+pub use node::follower;
+pub use node::routing::Routing;
 pub use node::{Node, Recovered, StartError};
 pub use options::{
     EncryptionKey, NAMES_BYTES_MAX, NodeConfig, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX,
     PeerNetOptions, RaftOptions, StorageOptions,
 };
+pub use ports::reserve_address;
 
 #[cfg(test)]
 use test_seed as _;

@@ -7,7 +7,7 @@
 mod adapter;
 mod attempt;
 pub(crate) mod by_partition;
-pub(crate) mod consumer;
+pub mod consumer;
 pub(crate) mod controls;
 pub(crate) mod counts;
 mod dead_letter;
@@ -59,7 +59,10 @@ mod types;
 pub(crate) mod upkeep;
 pub(crate) mod validate;
 
+pub use controls::groups::GroupCounts;
+pub use controls::status::{ControlCounts, ControlView, Wait};
 pub use error::{Error, ErrorCode, SettleError};
+pub use history::{FailingName, JobFigures};
 pub use laneway_core::ids::MessageId;
 pub use laneway_core::messages::TopicSource;
 pub use laneway_core::messages::{
@@ -69,10 +72,25 @@ pub use laneway_core::messages::{
 };
 pub use laneway_core::time::WallTime;
 pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
+pub use mapped::map_payloads;
+pub use outgoing::{Controls, JobRequest, NAME_ATTRIBUTE, Outgoing, Unique, name_in};
 pub(crate) use payloads::{MOVE_BYTES_MAX, Stored};
+pub use peek::PeekFilter;
 pub use realm_format::RealmFormat;
+pub use receive::ReceiveMode;
+pub use records::context::{Delivered, JobContext};
+pub use records::failures::{Failures, FrequentError};
+pub use records::log::{JobLog, LogLine};
+pub use records::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
+pub use records::read::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+pub use records::settling::Extras;
+pub use records::store_logs::DeliveryLog;
 pub(crate) use redrive::dry_run::is_idle;
+pub use rollups::store::{Gap, Window};
 pub(crate) use sealing::{is_sealed_body, sealed_part};
+pub use subscriptions::realm::RealmSubscription;
+pub use subscriptions::status::{Deliveries, DeliveryStatus};
+pub use transaction::{MessageOp, MessageOpAction, MessageRollback};
 pub use transfer::Replacement;
 pub use types::*;
 pub(crate) use validate::message_bytes;

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use laneway_core::catalog::{CatalogCommand, CatalogMachine, CatalogReply};
 use laneway_raft::{FeatureLevel, NodeIntroduction, greet, node_id, run_blocking};
 use laneway_replica::Replicas;
-use laneway_replica::internal::{ClusterLevel, stored_level};
+use laneway_replica::level::{ClusterLevel, stored_level};
 use laneway_replica::seams::Seams;
 use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;

@@ -5,7 +5,7 @@ mod copies;
 pub(crate) mod dev;
 mod facade;
 mod features;
-pub(crate) mod follower;
+pub mod follower;
 mod history;
 mod kinds;
 mod load;

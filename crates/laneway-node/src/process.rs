@@ -8,6 +8,7 @@ pub(crate) mod sampler;
 
 use laneway_storage::wal::WalStats;
 
+pub use self::sampler::sample_memory;
 use crate::api::Histogram;
 #[cfg(target_os = "linux")]
 pub use linux::anonymous_bytes;

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+pub use self::usage::QuotaUsage;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::migrate::inherited::has_default_quotas;
 use crate::registry::Registry;

@@ -45,6 +45,8 @@ use laneway_replica::Replicas;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::memory::FullMemory;
+pub use self::partial::{counts_are_partial, is_missing, with_partial_reads};
 use crate::api::RequestError;
 use crate::local_node::LocalNode;
 use crate::routing::liveness::Liveness;

@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_raft::internal::IDLE_THREAD_MAX;
+use laneway_raft::IDLE_THREAD_MAX;
 use laneway_storage::{ask_threads_to_release, release_free_pages, release_if_asked};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};

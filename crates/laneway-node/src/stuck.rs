@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use laneway_core::internal::{CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Intervened};
 use laneway_core::messages::Position;
+use laneway_core::parking::{CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Intervened};
 
 use crate::api::error_pattern::error_pattern;
 pub use crate::api::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use laneway_core::reply::Refusal;
 
-use self::request::Aborted;
+pub use self::request::{Aborted, Committed, Fetch, Found, StateOp, StateRequest, StateResult, Transacted};
 use crate::api::RequestError;
 use crate::background::{Runner, Task};
 use crate::lanes::Lanes;

@@ -22,7 +22,7 @@ mod tests;
 mod turns;
 mod waiter;
 mod watch;
-pub(crate) mod workers;
+pub mod workers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +37,8 @@ use tokio::sync::watch::Sender;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+pub use self::context::ReceiveContext;
+pub use self::lost::ReceiveIds;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::background::{Runner, Task};
 use crate::routing::Router;

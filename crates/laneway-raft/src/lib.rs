@@ -37,7 +37,6 @@ mod force;
 mod format;
 mod fsm;
 mod group;
-pub mod internal;
 mod log_store;
 mod machine;
 mod network;
@@ -54,7 +53,9 @@ mod supervise;
 mod timers;
 mod types;
 
+pub use blocking::IDLE_THREAD_MAX;
 pub use blocking::{WorkLost, read_blocking, run_blocking, scan_blocking};
+pub use force::{ForcedEntries, force_membership, sole_voter_checkpoint, stored_term};
 pub use fsm::{AppliedState, CheckpointName, CommittedEntry, CommittedPayload, FsmMsg, Leadership};
 pub use group::{
     ChangeError, ELECTION_MS_MAX, ELECTION_MS_MIN, Group, GroupMetrics, GroupOptions, GroupState,
@@ -62,10 +63,14 @@ pub use group::{
     ReadIndexError, TRANSFER_LAG_MAX, TransferError,
 };
 pub use node_id::{GENERATION_MAX, node_id, node_number};
+pub use offload::offload_rest;
 pub use offload::{offload, offload_future};
+pub use peer::ForeignCluster;
 pub use peer::{
     FeatureLevel, GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerListener, PeerOptions,
     PeerService, PeerStream, PeerTransport, PeerView, Peers, SecuredStream, TcpTransport, check_peer_bytes,
     greet,
 };
+pub use polling::{rare_event, requeue};
+pub use rewind::{proposal_in, rewind};
 pub use snapshot::{SNAPSHOT_CHUNK_BYTES_MAX, SnapshotPart, SnapshotStore};

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::clock::{ClusterClock, TimeKeeper};
-use crate::internal::PipelineFaults;
+use crate::faults::PipelineFaults;
 use crate::open_error::OpenError;
 use crate::options::NodeSettings;
 use crate::position::At;

@@ -43,7 +43,7 @@ pub struct NodeSettings {
     /// The total of the node's memory account, in bytes.
     pub memory_bytes_max: u64,
     pub process_limit: Option<ProcessLimit>,
-    pub pipeline_faults: Option<Arc<dyn crate::internal::PipelineFaults>>,
+    pub pipeline_faults: Option<Arc<dyn crate::faults::PipelineFaults>>,
     /// The most log that this node keeps because the archive lacks it. `None` if there is no archive.
     pub archive_hold_bytes_max: Option<u64>,
     /// Lets a partition with few changes go a minute without a checkpoint, despite `checkpoint_ms_max`.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use laneway_core::internal::jobs::{PackId, RecordPack};
+use laneway_core::messages::jobs::{PackId, RecordPack};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::WallTime;
 

@@ -15,7 +15,7 @@ use laneway_core::catalog::{CatalogChange, CatalogCommand};
 use laneway_core::command::{Command, DeleteGroup, RegisterGroupV2};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, PartitionId, QueueId};
-use laneway_core::internal::LaneOffsets;
+use laneway_core::lane_offsets::LaneOffsets;
 use laneway_core::messages::MessageCommand;
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
@@ -24,9 +24,9 @@ use laneway_raft::read_blocking;
 pub use self::starts::starts_at;
 use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
-use crate::internal::report_request_error;
 use crate::partition::table::PartitionTable;
 use crate::partition::{Ask, PartitionHandle, Running};
+use crate::tasks::report_request_error;
 
 const CHANGES_PER_ENTRY_MAX: usize = 500;
 

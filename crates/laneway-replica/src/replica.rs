@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::QueuePool;
+use laneway_core::partition::QueuePool;
 use laneway_raft::{AppliedState, CheckpointName, FsmMsg, Group, GroupOptions, Peers, node_number};
 use laneway_storage::FileError;
 use laneway_storage::checkpoint::MANIFEST_NAME;

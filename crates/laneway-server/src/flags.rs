@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use laneway_node::internal::times;
+use laneway_node::times;
 
 use crate::config::values::{self, Unit};
 

@@ -1,9 +1,8 @@
 //! Chooses the default of `memory_bytes_max`, and shrinks the default sizes of caches and buffers to match.
 
 use laneway_http::HttpConfig;
-use laneway_node::internal::{NodeConfig, runtime};
 use laneway_node::memory::{Class, MemoryPlan, ProcessLimit};
-use laneway_node::{Node, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, StorageOptions};
+use laneway_node::{Node, NodeConfig, NodeLimits, NodeSettings, PARTITIONS_DEFAULT, StorageOptions, runtime};
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::Setup;
@@ -17,7 +16,10 @@ const DEDUP_ROWS_MIN: u64 = 200_000;
 /// Starts to measure the process and to return its free memory.
 pub(crate) fn watch(node: &Node) {
     let watermark = node.memory().plan().watermark;
-    tokio::spawn(runtime::sample_memory(node.memory().clone(), watermark));
+    tokio::spawn(laneway_node::process::sample_memory(
+        node.memory().clone(),
+        watermark,
+    ));
     tokio::spawn(runtime::release_memory_after_loads());
 }
 
@@ -196,7 +198,7 @@ mod tests {
             let is_mostly_resident = || addresses.iter().filter(is_resident).count() > addresses.len() / 2;
             std::thread::spawn(move || drop(blocks)).join().unwrap();
             let was_kept = is_mostly_resident();
-            laneway_node::internal::release_free_pages();
+            laneway_node::release_free_pages();
             was_kept && !is_mostly_resident()
         };
         assert!((0..10).any(is_released));

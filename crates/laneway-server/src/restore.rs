@@ -11,9 +11,9 @@ use bytesize::ByteSize;
 use clap::Args;
 use laneway_archive::ArchiveSettings;
 use laneway_core::time::WallTime;
-use laneway_node::backup::{BackupSummary, OfflineError, Recovery};
-use laneway_node::internal::follower::Target;
-use laneway_node::internal::{NodeConfig, Seams, restore_on};
+use laneway_node::backup::{BackupSummary, OfflineError, Recovery, restore_on};
+use laneway_node::follower::Target;
+use laneway_node::{NodeConfig, Seams};
 
 use crate::config::overrides::Overrides;
 use crate::config::{Setup, Sources};

@@ -14,8 +14,7 @@ use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_http::{Listener, serve_gateway};
 use laneway_node::access::MasterKey;
 use laneway_node::dev::Link;
-use laneway_node::internal::{NodeConfig, Seams, runtime};
-use laneway_node::{Node, StartError};
+use laneway_node::{Node, NodeConfig, Seams, StartError, runtime};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -61,7 +60,7 @@ enum Until {
 fn run_until(mut setup: Setup, until: Until, listening: &dyn Fn(SocketAddr)) -> Result<()> {
     let webhook_requests = fit_sockets(&mut setup);
     crate::memory::fit_defaults(&mut setup);
-    if runtime::anonymous_bytes() == 0 {
+    if laneway_node::process::anonymous_bytes() == 0 {
         warn!("cannot measure the memory of this process, so a burst may exceed its limit: mount /proc");
     }
     let runtime = runtime::build().context("cannot start the runtime")?;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use laneway_archive::standby::{Ended, Standby};
 use laneway_node::Resident;
-use laneway_node::internal::follower::is_standby_dir;
+use laneway_node::follower::is_standby_dir;
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
 use tokio::sync::oneshot;

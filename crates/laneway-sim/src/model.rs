@@ -32,11 +32,11 @@ use laneway_core::command::Command;
 use laneway_core::controls::{Controls, Failures};
 use laneway_core::dump::{GroupDump, LaneDump, LeaseDump, QueueDump, StateDump};
 use laneway_core::ids::{CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot};
-use laneway_core::internal::Parking;
-use laneway_core::internal::state::StateCommand;
+use laneway_core::parking::Parking;
 use laneway_core::reply::{Acked, DeadLetter, Effect, Outcome, Refusal, Reply, StoreChange};
 use laneway_core::settings::{GroupRow, QueueRow};
 use laneway_core::slots::SlotTable;
+use laneway_core::state::StateCommand;
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use self::bundle::Open;
@@ -279,7 +279,7 @@ impl Model {
             Command::RegisterGroupV2(register) => self.register_group(register.unpacked()),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Tick | Command::PackLanes(_) => Reply::Ticked,
-            Command::Recovery(laneway_core::internal::RecoveryCommand::SkipIds) => {
+            Command::Recovery(laneway_core::command::RecoveryCommand::SkipIds) => {
                 let by_clock = (self.stamps.wall.0 / 1000 * 64).min(1 << 47);
                 self.dead_letters_filed = self.dead_letters_filed.max(by_clock) + (1 << 32);
                 Reply::Ticked

@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_node::internal::consumer::Outcome;
+use laneway_node::messages::consumer::Outcome;
 use laneway_node::messages::{
     DeadLetterInfo, Error, ErrorCode, Messages, Queue, QueueRef, ResourceId, SettleAction, WallTime,
 };
-use laneway_webhook::internal::Post;
+use laneway_webhook::Post;
 
 use crate::fan_out::{Destination, is_permanent};
 use crate::queues::{as_source, named};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::background::Task;
-use laneway_node::internal::consumer::Consumers;
+use laneway_node::messages::consumer::Consumers;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::task::JoinSet;
 

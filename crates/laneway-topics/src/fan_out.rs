@@ -6,10 +6,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use laneway_node::internal::Controls;
-use laneway_node::internal::consumer::Outcome;
 use laneway_node::memory::{Class, MemoryKind, Reservation, Size};
-use laneway_node::messages::{DeadLetterInfo, Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId};
+use laneway_node::messages::consumer::Outcome;
+use laneway_node::messages::{
+    Controls, DeadLetterInfo, Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::dead_letter::Mark;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use laneway_node::internal::Annotations;
+use laneway_node::lanes::Annotations;
 use laneway_node::messages::{Attribute, DEFAULT_PROJECT, Error, ErrorCode};
 use laneway_node::{PushItem, bounded_json};
 

@@ -26,7 +26,6 @@ mod fan_out;
 mod filter;
 mod footprint;
 mod ids;
-pub mod internal;
 mod janitor;
 mod lanes;
 mod progress;
@@ -42,3 +41,15 @@ mod topics;
 mod types;
 mod validate;
 mod worker;
+
+pub use self::attributes::is_content_type;
+pub use self::dispatcher::Dispatcher;
+pub use self::error::{Error, Result};
+pub use self::filter::{FilterIndex, FilterPolicy, Scope, Subject};
+pub use self::publish::Publisher;
+pub use self::status::{Backlog, Counters};
+pub use self::topics::{Options, Topics};
+pub use self::types::{
+    Endpoint, Publish, RetryPolicy, Subscription, SubscriptionSettings, SubscriptionStatus, Topic,
+    TopicDetails, TopicRef, TopicSettings,
+};

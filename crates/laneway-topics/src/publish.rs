@@ -5,9 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use laneway_node::internal::Controls;
 use laneway_node::memory::{MemoryCharge, MemoryKind};
-use laneway_node::messages::{MessageId, NewMessage, SentMessage};
+use laneway_node::messages::{Controls, MessageId, NewMessage, SentMessage};
 
 use crate::directory::Routes;
 use crate::error::{Error, Result};

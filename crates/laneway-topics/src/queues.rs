@@ -4,10 +4,10 @@
 use std::sync::{Arc, Weak};
 
 use laneway_node::FeatureLevel;
-use laneway_node::internal::{BacklogOwner, Controls, TopicBacklogs};
+use laneway_node::inspect::{BacklogOwner, TopicBacklogs};
 use laneway_node::messages::{
-    Error, Messages, NewMessage, NewQueue, Queue, QueueKey, QueuePatch, QueueRef, QueueType, ResourceId,
-    SentMessage, TopicSource,
+    Controls, Error, Messages, NewMessage, NewQueue, Queue, QueueKey, QueuePatch, QueueRef, QueueType,
+    ResourceId, SentMessage, TopicSource,
 };
 
 use crate::directory::topic_key;

@@ -3,8 +3,7 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use laneway_node::internal::Controls;
-use laneway_node::messages::{Message, MessageId, NewMessage, ResourceId, WallTime};
+use laneway_node::messages::{Controls, Message, MessageId, NewMessage, ResourceId, WallTime};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;

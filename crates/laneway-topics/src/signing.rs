@@ -11,7 +11,7 @@ use bytes::Bytes;
 use laneway_node::messages::{Error, ErrorCode};
 use laneway_node::registry::{Table, Write, tables};
 use laneway_storage::codec;
-use laneway_webhook::internal::SecretCipher;
+use laneway_webhook::SecretCipher;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ring::rand::SystemRandom;
 use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};

@@ -8,7 +8,7 @@ use laneway_node::memory::{Cap, MemoryKind};
 use laneway_node::messages::{Messages, Page, PageRequest, ResourceId};
 use laneway_node::registry::{Registry, Write, WriteError};
 use laneway_node::{Node, RequestError};
-use laneway_webhook::internal::Outbound;
+use laneway_webhook::Outbound;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -66,7 +66,7 @@ impl fmt::Debug for Topics {
 }
 
 impl Topics {
-    /// Nothing is delivered from this node until a [`crate::internal::Dispatcher`] runs.
+    /// Nothing is delivered from this node until a [`crate::Dispatcher`] runs.
     pub fn new(node: Node, options: Options) -> Self {
         let topics = Self(Arc::new(Shared {
             registry: node.registry(),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use laneway_node::budget::Charge;
-use laneway_node::internal::consumer::{Credit, Handler, Options, Outcome, Task, Visibility};
 use laneway_node::memory::MemoryKind;
+use laneway_node::messages::consumer::{Credit, Handler, Options, Outcome, Task, Visibility};
 use laneway_node::messages::{Message, Queue, ReceivedMessage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::error;

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
+use laneway_node::Buffer;
 use laneway_node::budget::REQUEST_COPIES;
-use laneway_node::internal::Buffer;
 use laneway_node::memory::{Class, MemoryKind, Reservation, Size};
 use laneway_node::messages::{
     BATCH_MESSAGES_MAX, MessageState, PageRequest, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage,

@@ -20,7 +20,6 @@ mod error;
 mod fields;
 mod health;
 mod ids;
-pub mod internal;
 mod management;
 mod metrics;
 mod peers;
@@ -37,7 +36,9 @@ mod transport;
 
 pub use auth::AuthSettings;
 pub use broker::Options;
+pub use budget::BUFFERS_BYTES_MIN;
 pub use proof::sign_command;
 pub use realm_format::register_realms;
+pub use session::EVENTS;
 pub use subscription::ACK_TIMEOUT_RANGE;
 pub use transport::serve;

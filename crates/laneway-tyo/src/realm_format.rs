@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use laneway_node::Node;
-use laneway_node::internal::RealmSubscription;
-use laneway_node::messages::{Queue, RealmFormat};
+use laneway_node::messages::{Queue, RealmFormat, RealmSubscription};
 use laneway_node::registry::Registry;
 use serde::Deserialize;
 

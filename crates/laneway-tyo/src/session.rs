@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
-use laneway_node::internal::runtime::release_memory;
+use laneway_node::runtime::release_memory;
 use serde_json::json;
 use serde_json::value::RawValue;
 use socketioxide::extract::AckSender;

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use laneway_node::Node;
-use laneway_node::internal::Buffer;
 use laneway_node::messages::{ErrorCode, Messages, NewQueue, PageRequest, Queue, QueuePatch, QueueRef};
 use laneway_node::registry::{Registry, Table, Write, WriteError, tables};
+use laneway_node::{Buffer, Node};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, UNAVAILABLE};

@@ -9,7 +9,7 @@ mod socket;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use laneway_node::internal::test_util::one_partition;
+use laneway_node::test_util::one_partition;
 use laneway_node::{Node, NodeConfig};
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use laneway_node::Node;
 use laneway_node::background::Task;
 use laneway_node::budget::ResponseBudget;
-use laneway_node::internal::consumer::Consumers;
+use laneway_node::messages::consumer::Consumers;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ mod transport;
 
 use std::time::Duration;
 
-use laneway_node::internal::test_util::eventually;
+use laneway_node::test_util::eventually;
 
 use crate::AddressPolicy;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use laneway_node::Node;
 use laneway_node::budget::{Charge, ResponseBudget};
-use laneway_node::internal::consumer::{Credit, Handler, Options, Outcome, Task, Visibility};
+use laneway_node::messages::consumer::{Credit, Handler, Options, Outcome, Task, Visibility};
 use laneway_node::messages::{
     ErrorCode, Queue, QueueRef, QueueType, ReceiveRequest, ReceivedMessage, SettleAction, Subscription,
 };

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use laneway_node::internal::archive::Moment;
+use laneway_node::backup::Moment;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_node::internal::archive::ArchiveState;
+use laneway_node::backup::archive::ArchiveState;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

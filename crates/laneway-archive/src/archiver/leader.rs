@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use laneway_core::time::WallTime;
 use laneway_node::background::Task;
-use laneway_node::internal::archive::{ArchiveState, Archiving, Fence, FenceRow, Moment, Shipped};
+use laneway_node::backup::archive::{ArchiveState, Archiving, Fence, Shipped};
+use laneway_node::backup::{FenceRow, Moment};
 use tokio::time::{Instant, sleep_until};
 
 use super::audit::Audit;

@@ -2,7 +2,7 @@
 //! leader of the catalog that does not reach it is replaced by a node that does.
 
 use laneway_node::background::Task;
-use laneway_node::internal::archive::Fence;
+use laneway_node::backup::archive::Fence;
 use tokio::time::{sleep, timeout};
 
 use super::{CHECK_TIMEOUT, Context, LEADER_FAILURES_MAX};

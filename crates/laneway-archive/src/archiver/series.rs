@@ -1,7 +1,7 @@
 //! Finds the series that the next point continues.
 
 use laneway_core::time::WallTime;
-use laneway_node::internal::archive::Moment;
+use laneway_node::backup::Moment;
 
 use crate::Head;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use laneway_core::ids::PartitionId;
 use laneway_node::backup::OfflineError;
-use laneway_node::internal::follower::{Follower, Progress, Unpacked, Unpacker, WalEntry};
+use laneway_node::follower::{Follower, Progress, Unpacked, Unpacker, WalEntry};
 use laneway_storage::release_free_pages;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

@@ -5,7 +5,7 @@ use std::pin::{Pin, pin};
 
 use futures_util::{StreamExt, stream};
 use laneway_node::backup::{BackupError, OfflineError};
-use laneway_node::internal::follower::{Unpacked, Unpacker};
+use laneway_node::follower::{Unpacked, Unpacker};
 
 use super::RestoreError;
 use crate::{Chain, Error, Plan, format_time};

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use laneway_node::backup::OfflineError;
-use laneway_node::internal::follower::{Progress, Unpacked};
+use laneway_node::follower::{Progress, Unpacked};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

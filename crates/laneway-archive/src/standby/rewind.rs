@@ -3,7 +3,7 @@
 //! The archiver then uses their numbers again, for points that begin before the standby's position and end
 //! after it.
 
-use laneway_node::internal::follower::Progress;
+use laneway_node::follower::Progress;
 
 use crate::record::reaches;
 use crate::{Chain, Error, Head};

@@ -4,8 +4,8 @@
 //! Without authentication there is no caller to name, and nothing is recorded.
 
 use futures_util::future::join_all;
+use laneway_core::messages::jobs::JobRef;
 use laneway_node::access::AuditAction;
-use laneway_node::internal::jobs::JobRef;
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;

@@ -1,8 +1,8 @@
 //! Who may change and see a topic's subscriptions, through `/v1` and through SNS.
 
 use laneway_node::access::{Denied, Permission, Principal};
-use laneway_topics::internal::Endpoint;
-use laneway_webhook::internal::redact_url;
+use laneway_topics::Endpoint;
+use laneway_webhook::redact_url;
 
 /// The rights needed to make, change or delete a subscription. It reads the topic's messages and writes them
 /// elsewhere.

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use laneway_core::messages::Flag;
 use laneway_node::access::{Permission, Principal};
-use laneway_node::internal::Flag;
-use laneway_node::internal::jobs::OUTCOMES;
 use laneway_node::jobs::Jobs;
-use laneway_node::messages::{Error, Messages, Queue};
+use laneway_node::messages::{Error, Messages, OUTCOMES, Queue};
 
 use crate::exposition::{Page, Value};
 use crate::job_state::job_state;

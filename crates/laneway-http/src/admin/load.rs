@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::Node;
-use laneway_node::internal::{LeaderChange, PartitionLoad};
+use laneway_node::cluster::{LeaderChange, PartitionLoad};
 use laneway_wire::load as wire;
 
 use super::cluster::group;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use laneway_node::internal::counts_are_partial;
+use laneway_node::routing::counts_are_partial;
 use laneway_node::{ClusterStatus, Histogram, Metrics, Node, NodeStatus, QueueMetrics};
 use laneway_wire::{
     CpuMetrics, HistogramMetrics, MemoryMetrics, MessageMetrics, MetricsReport, MetricsResponse,

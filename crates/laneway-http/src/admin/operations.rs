@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal::{Operation, OperationId};
+use laneway_node::cluster::{Operation, OperationId};
 use laneway_wire::cluster_operations::{CancelRequest, ClusterOperation, ClusterOperations};
 
 use crate::audit_note::AuditNote;

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal as node;
+use laneway_node::cluster as node;
 use laneway_wire::recovery::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoverySource};
 
 use crate::audit_note::AuditNote;

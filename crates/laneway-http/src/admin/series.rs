@@ -3,12 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use laneway_node::internal::state::StateSummary;
-use laneway_node::internal::{
-    GroupRate, LargeHistory, MessageQueueReport, QuotaUsage, Unsettled, is_missing,
-};
+use laneway_node::inspect::{LargeHistory, MessageQueueReport};
+use laneway_node::lanes::GroupRate;
 use laneway_node::memory::{MemoryAccount, MemoryKind};
-use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
+use laneway_node::quotas::QuotaUsage;
+use laneway_node::routing::is_missing;
+use laneway_node::state::StateSummary;
+use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics, Unsettled};
 
 use crate::exposition::{Page, Value};
 use crate::gateway::Gateway;

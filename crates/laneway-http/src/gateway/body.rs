@@ -14,9 +14,9 @@ use flate2::bufread::MultiGzDecoder;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
-use laneway_node::internal::runtime::anonymous_bytes;
-use laneway_node::internal::{Buffer, offload_rest, requeue};
 use laneway_node::memory::{Cap, Class, MemoryAccount, MemoryKind, Reservation, Size};
+use laneway_node::process::anonymous_bytes;
+use laneway_node::{Buffer, offload_rest, requeue};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal::Window;
+use laneway_node::messages::Window;
 use laneway_wire::inspect as wire;
 
 use super::{load, scope, unsettled};

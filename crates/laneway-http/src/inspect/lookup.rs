@@ -3,12 +3,12 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_core::messages::controls::NOT_DUE;
 use laneway_node::budget::reserve_for_payloads;
+use laneway_node::dead_letters::FailureSubject;
+use laneway_node::inspect::lookup::{Content, FoundMessage, Progress, Stage};
 use laneway_node::inspect::{Kind, Scope};
-use laneway_node::internal::jobs::{NAME_ATTRIBUTE, NOT_DUE};
-use laneway_node::internal::lookup::{Content, FoundMessage, Progress, Stage};
-use laneway_node::internal::{FailureSubject, Wait};
-use laneway_node::messages::MessageId;
+use laneway_node::messages::{MessageId, NAME_ATTRIBUTE, Wait};
 use laneway_node::triage::LetterId;
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::lookup as wire;

@@ -7,8 +7,9 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::{Denied, Permission};
-use laneway_node::inspect::{Kind, Point};
-use laneway_node::internal::{Figures, FullMemory, QueueReport, Window};
+use laneway_node::inspect::{Figures, Kind, Point, QueueReport};
+use laneway_node::messages::Window;
+use laneway_node::routing::FullMemory;
 use laneway_wire::inspect::{self as wire, AttentionReason};
 
 use super::retention::{large_histories, retention_warnings, workflow_warnings};
@@ -315,8 +316,8 @@ fn reasons(queue: &QueueReport) -> Vec<AttentionReason> {
 
 #[cfg(test)]
 mod tests {
+    use laneway_node::Unsettled;
     use laneway_node::inspect::{Depth, QueueSummary};
-    use laneway_node::internal::Unsettled;
 
     use super::*;
 

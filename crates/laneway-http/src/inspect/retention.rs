@@ -1,7 +1,7 @@
 //! The overview's lists of queues that need a retention, and of work that a retention or timeout ends.
 
+use laneway_node::Node;
 use laneway_node::access::Principal;
-use laneway_node::{Node, internal};
 use laneway_wire::inspect::{LargeHistory, RetentionWarning, WorkflowWarning};
 
 use crate::stamp;
@@ -39,7 +39,10 @@ pub(super) async fn workflow_warnings(node: &Node, caller: &Principal) -> Vec<Wo
     rows.collect()
 }
 
-pub(super) fn large_histories(all: Vec<internal::LargeHistory>, caller: &Principal) -> Vec<LargeHistory> {
+pub(super) fn large_histories(
+    all: Vec<laneway_node::inspect::LargeHistory>,
+    caller: &Principal,
+) -> Vec<LargeHistory> {
     let mut rows = Vec::new();
     for history in all {
         if caller.in_default_project() && caller.can_access(&history.queue) {

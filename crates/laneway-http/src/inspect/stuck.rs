@@ -7,9 +7,9 @@ use axum::response::Response;
 use laneway_core::ids::Offset;
 use laneway_node::access::Permission;
 use laneway_node::budget::{reserve_for_listing, reserve_for_payloads};
-use laneway_node::inspect::{Kind, Scope};
-use laneway_node::internal::{HeadAction, HeadState, Located, Selector, StuckFilter};
+use laneway_node::inspect::{Kind, Located, Scope, Selector};
 use laneway_node::messages::ErrorCode;
+use laneway_node::stuck::{HeadAction, HeadState, StuckFilter};
 use laneway_wire::stuck as wire;
 
 use super::{by_pattern, error_group, kind_name, page};

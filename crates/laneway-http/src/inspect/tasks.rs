@@ -4,8 +4,9 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::controls::{Action, Task};
+use laneway_node::dead_letters::TaskOptions;
 use laneway_node::inspect::Kind;
-use laneway_node::internal::{Audience, TaskOptions};
+use laneway_node::lanes::Audience;
 use laneway_wire::controls::TaskRequest;
 use laneway_wire::dead_letters::{BulkRequest, BulkTask, BulkTasks};
 

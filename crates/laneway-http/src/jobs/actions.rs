@@ -4,8 +4,8 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{JobAction, MatchedJobs};
-use laneway_node::internal::times::Purpose;
+use laneway_node::jobs::{JobAction, MatchedJobs};
+use laneway_node::times::Purpose;
 use laneway_wire::workflows as wire;
 
 use super::{filter, params};

@@ -3,8 +3,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_core::messages::jobs::{RecordFilter, RecordKind};
 use laneway_node::access::Denied;
-use laneway_node::internal::jobs::{RecordFilter, RecordKind};
 use laneway_wire::workflows::DeletedRecords;
 
 use super::params;

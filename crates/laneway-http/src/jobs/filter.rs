@@ -1,9 +1,10 @@
 //! The query parameters that select jobs, for listing, counting and acting.
 
+use laneway_core::messages::jobs::{JobFilter, JobId};
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{ArgumentsPart, JobFilter, JobId, JobSelection};
-use laneway_node::internal::times::{self, Purpose};
+use laneway_node::jobs::{ArgumentsPart, JobSelection};
 use laneway_node::messages::WallTime;
+use laneway_node::times::{self, Purpose};
 
 use super::{params, view};
 use crate::access::reads::record_job_search;

@@ -3,9 +3,9 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use laneway_core::messages::jobs::{JobRef, JobState, JobView};
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{JobRef, JobState, JobStatus, JobView};
-use laneway_node::messages::Page;
+use laneway_node::messages::{JobStatus, Page};
 use laneway_wire::workflows as wire;
 
 use super::{params, view};

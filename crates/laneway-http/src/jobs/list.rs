@@ -3,10 +3,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal::Window;
-use laneway_node::internal::jobs::{NameCounts, Times};
-use laneway_node::internal::times::Purpose;
-use laneway_node::messages::Page;
+use laneway_node::messages::{NameCounts, Page, Times, Window};
+use laneway_node::times::Purpose;
 use laneway_wire::workflows as wire;
 
 use super::{filter, job, view};

@@ -4,9 +4,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use axum::extract::Request;
-use laneway_node::internal::times;
 use laneway_node::messages::{ErrorCode, QueueKey};
-use laneway_node::{ErrorClass, RequestError};
+use laneway_node::{ErrorClass, RequestError, times};
 use laneway_wire::input::duration;
 
 use crate::error::ApiError;

@@ -4,8 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::Permission;
-use laneway_node::internal::{Outgoing, map_payloads};
-use laneway_node::messages::{Error, ErrorCode, QueueKey, QueueRef, SentMessage};
+use laneway_node::messages::{Error, ErrorCode, Outgoing, QueueKey, QueueRef, SentMessage, map_payloads};
 use laneway_wire::queues::{ATTRIBUTES_MAX, JobMessage, QueueSettings};
 use laneway_wire::workflows as wire;
 

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use laneway_core::time::WallTime;
-use laneway_node::internal::jobs::{
-    Attempt, AttemptEnd, JobDetails, JobEnd, JobLog, JobState, JobStatus, JobWait, LEASE_EXPIRED,
+use laneway_core::messages::jobs::{
+    Attempt, AttemptEnd, JobDetails, JobEnd, JobState, JobWait, LEASE_EXPIRED,
 };
-use laneway_node::internal::workflows::{StepCounts, StepState, When, WorkflowState, WorkflowStatus};
+use laneway_core::messages::workflows::{StepCounts, StepState, When, WorkflowState};
+use laneway_core::time::WallTime;
+use laneway_node::jobs::workflows::WorkflowStatus;
+use laneway_node::messages::{JobLog, JobStatus};
 use laneway_wire::workflows as wire;
 
 use crate::job_state::job_state;

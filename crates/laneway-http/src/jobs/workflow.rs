@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_core::messages::jobs::{JobState, JobView};
+use laneway_core::messages::workflows::{When, Workflow, WorkflowId};
 use laneway_node::access::Denied;
 use laneway_node::inspect::{Kind, Scope};
-use laneway_node::internal::jobs::{JobState, JobView};
-use laneway_node::internal::workflows::{
-    StepJob, StepRequest, When, Workflow, WorkflowId, WorkflowRequest, WorkflowStatus,
-};
+use laneway_node::jobs::workflows::{StepJob, StepRequest, WorkflowRequest, WorkflowStatus};
 use laneway_node::messages::{ErrorCode, PageRequest};
 use laneway_wire::queues::JobMessage;
 use laneway_wire::workflows::{self as wire, JOBS_PER_REQUEST_MAX, STEPS_MAX};

@@ -3,8 +3,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_core::internal::controls::Rate;
-use laneway_node::internal::GroupRate;
+use laneway_core::messages::limits::Rate;
+use laneway_node::lanes::GroupRate;
 use laneway_wire::Int;
 use laneway_wire::group_rates::{self as wire, WithRate};
 use laneway_wire::queues::Rate as WireRate;

@@ -8,8 +8,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use laneway_node::Buffer;
 use laneway_node::budget::Charge;
-use laneway_node::internal::Buffer;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 

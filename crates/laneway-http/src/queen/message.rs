@@ -10,9 +10,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, UuidText};
 use laneway_core::time::WallTime;
-use laneway_node::internal::Buffer;
-use laneway_node::internal::Page;
-use laneway_node::{MessageFilter, MessageGroup, MessageInfo, MessageStatus, budget};
+use laneway_node::lanes::Page;
+use laneway_node::{Buffer, MessageFilter, MessageGroup, MessageInfo, MessageStatus, budget};
 use laneway_wire::limits::{GROUP_DEFAULT, MESSAGES_DEFAULT, MESSAGES_MAX, MESSAGES_SKIP_MAX};
 use laneway_wire::{
     BusStatus, ConsumerGroup, DeliveryMode, MessageDetail, MessageList, MessageRow, Pagination, SegmentPlace,

@@ -9,7 +9,7 @@ use axum::response::Response;
 use futures_util::future::try_join;
 use laneway_core::ids::LaneId;
 use laneway_node::access::Permission;
-use laneway_node::internal::state::StateSummary;
+use laneway_node::state::StateSummary;
 use laneway_node::{Counts, LaneInfo, QueueInfo, budget};
 use laneway_wire::limits::{PAGE_LANES_MAX, QUEUES_LISTED_MAX};
 use laneway_wire::{

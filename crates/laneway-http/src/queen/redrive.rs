@@ -10,9 +10,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::DeadLetterId;
 use laneway_node::access::Permission;
-use laneway_node::internal::Buffer;
-use laneway_node::internal::{Audience, DeadLetterScope, Page};
-use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, ReplayReply};
+use laneway_node::dead_letters::DeadLetterScope;
+use laneway_node::lanes::{Audience, Page};
+use laneway_node::{Buffer, DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, ReplayReply};
 use laneway_wire::dead_letters::ReplayOptions;
 use laneway_wire::limits::{DEAD_LETTERS_DEFAULT, DEAD_LETTERS_MAX, SKIP_MAX};
 use laneway_wire::{

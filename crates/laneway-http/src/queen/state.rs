@@ -12,8 +12,9 @@ pub(crate) mod streams;
 pub(crate) mod timers;
 
 use bytes::Bytes;
-use laneway_core::internal::state::{Action, Key, Operation, Value};
-use laneway_node::internal::state::{Aborted, Committed, Fetch, Found, Listing, StateOp, StateRequest};
+use laneway_core::state::{Action, Key, Operation, Value};
+use laneway_node::state::Listing;
+use laneway_node::transactions::{Aborted, Committed, Fetch, Found, StateOp, StateRequest};
 use laneway_node::{TransactRequest, bounded_json};
 use laneway_wire::input::with_item_limit;
 use laneway_wire::state::{Json, Operations, PAGE_DEFAULT, PAGE_MAX, Page, TTL_SECONDS_MAX};
@@ -184,5 +185,5 @@ pub(crate) fn fuzz(body: &Bytes) {
     drop(locks::parse(body));
     drop(timers::parse(body, None));
     drop(cycle::parse(body, None));
-    laneway_core::internal::state::Decimal::parse(&String::from_utf8_lossy(body));
+    laneway_core::state::Decimal::parse(&String::from_utf8_lossy(body));
 }

@@ -10,9 +10,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::UuidText;
 use laneway_node::access::LaneObject;
-use laneway_node::internal::Buffer;
-use laneway_node::internal::TraceReader;
-use laneway_node::{PoppedMessage, Trace, TraceFilter};
+use laneway_node::state::TraceReader;
+use laneway_node::{Buffer, PoppedMessage, Trace, TraceFilter};
 use laneway_wire::limits::{
     NAMES_BYTES_MAX, TRACE_BYTES_MAX, TRACE_NAMES_MAX, TRACES_DEFAULT, TRACES_MAX, TRACES_SKIP_MAX,
 };

@@ -1,7 +1,7 @@
 //! A job's id in place of its message's.
 
+use laneway_core::messages::jobs::JobRef;
 use laneway_node::ErrorClass;
-use laneway_node::internal::jobs::JobRef;
 use laneway_node::messages::MessageId;
 
 use crate::error::ApiError;

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use laneway_node::internal::jobs::{Entry, NewEntries};
+use laneway_node::jobs::{Entry, NewEntries};
 use laneway_wire::queues as wire;
 use serde_json::value::RawValue;
 

@@ -1,8 +1,9 @@
 //! The settings for parking, limits, expiry and encryption.
 
+use laneway_core::messages::limits::{Limit, Rate};
+use laneway_core::messages::{Flag, Setting};
 use laneway_node::access::Permission;
-use laneway_node::internal::{ControlCounts, Flag, Limit, Rate, Setting};
-use laneway_node::messages::{Queue, QueuePatch, QueueType};
+use laneway_node::messages::{ControlCounts, Queue, QueuePatch, QueueType};
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::Given;
 use laneway_wire::queues::{self as wire, OnExhausted};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal::{Limit, UNTIL_RESUMED};
+use laneway_core::messages::UNTIL_RESUMED;
+use laneway_core::messages::limits::Limit;
 use laneway_node::messages::{Error, Queue, WallTime};
 use laneway_wire::queues as wire;
 

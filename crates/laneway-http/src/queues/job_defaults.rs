@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use laneway_core::internal::controls::Flag;
-use laneway_core::messages::QueueKey;
+use laneway_core::messages::{Flag, QueueKey};
 use laneway_node::messages::{ErrorCode, Messages, NewQueue, Queue, QueueRef};
 use laneway_wire::queues::QueueSettings;
 use laneway_wire::queues::job_defaults::{self, ATTEMPTS, RETENTION_SECONDS, RETRY};

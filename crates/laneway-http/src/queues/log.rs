@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use laneway_node::internal::jobs::{DeliveryLog, Extras, LogLine};
+use laneway_node::messages::{DeliveryLog, Extras, LogLine};
 use laneway_wire::queues as wire;
 
 /// Extras that have only the log of this receipt.

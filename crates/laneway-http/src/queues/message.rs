@@ -4,11 +4,11 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use laneway_core::messages::controls::{Due, NOT_DUE, Unchanged};
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::NOT_DUE;
-use laneway_node::internal::{ControlView, Due, PeekFilter, Unchanged, Wait, map_payloads};
 use laneway_node::messages::{
-    Message, MessageId, MessageState, Messages, PeekedMessage, SentMessage, WallTime,
+    ControlView, Message, MessageId, MessageState, Messages, PeekFilter, PeekedMessage, SentMessage, Wait,
+    WallTime, map_payloads,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use laneway_node::internal::{ControlCounts, counts_are_partial};
-use laneway_node::messages::{DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType};
+use laneway_node::messages::{
+    ControlCounts, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType,
+};
+use laneway_node::routing::counts_are_partial;
 use laneway_wire::Given;
 use laneway_wire::queues as wire;
 

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal::{ProjectQuotas, Quota};
+use laneway_node::quotas::{ProjectQuotas, Quota};
 use laneway_wire::queues::{PAGE_DEFAULT, PAGE_MAX};
 use laneway_wire::quotas as wire;
 

@@ -3,10 +3,14 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_core::messages::Flag;
+use laneway_core::messages::jobs::Confirms;
 use laneway_node::access::Permission;
-use laneway_node::internal::jobs::{Confirms, Extras, JobContext, name_in};
-use laneway_node::internal::{Delivered, Flag, ReceiveContext, ReceiveMode};
-use laneway_node::messages::{Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest};
+use laneway_node::messages::{
+    Delivered, Extras, JobContext, Queue, QueueRef, ReceiveMode, ReceiveRequest, ReceivedMessage,
+    SettleAction, SettleRequest, name_in,
+};
+use laneway_node::waiting::ReceiveContext;
 use laneway_wire::limits::{PREFETCH_ATTEMPTS_MIN, WANT_HINTS_HEADER};
 use laneway_wire::queues as wire;
 

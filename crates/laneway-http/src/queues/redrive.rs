@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_core::internal::OnExpired;
+use laneway_core::messages::OnExpired;
 use laneway_node::messages::{ErrorCode, NewRedrive, REDRIVE_RATE_DEFAULT, Redrive, RedriveStatus};
 use laneway_wire::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use laneway_wire::queues as wire;

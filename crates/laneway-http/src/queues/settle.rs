@@ -4,9 +4,10 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use laneway_node::internal::failure_details;
-use laneway_node::internal::jobs::{Extras, NackReason, UNKNOWN_JOB};
-use laneway_node::messages::{Error, ErrorCode, QueueRef, SettleAction, SettleError, SettleRequest};
+use laneway_core::messages::jobs::UNKNOWN_JOB;
+use laneway_core::messages::settlement::NackReason;
+use laneway_node::dead_letters::failure_details;
+use laneway_node::messages::{Error, ErrorCode, Extras, QueueRef, SettleAction, SettleError, SettleRequest};
 use laneway_wire::queues as wire;
 use serde_json::value::RawValue;
 

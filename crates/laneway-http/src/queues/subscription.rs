@@ -4,10 +4,8 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::access::Permission;
-use laneway_node::internal::DeliveryStatus;
-use laneway_node::messages::{Error, ErrorCode, QueueRef, ResourceId, Subscription};
-use laneway_webhook::SubscribeRequest;
-use laneway_webhook::internal::{SecretHeaders, SecretSummary, redact_url};
+use laneway_node::messages::{DeliveryStatus, Error, ErrorCode, QueueRef, ResourceId, Subscription};
+use laneway_webhook::{SecretHeaders, SecretSummary, SubscribeRequest, redact_url};
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};

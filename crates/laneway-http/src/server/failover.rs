@@ -4,7 +4,8 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::Response;
 use laneway_node::access::Permission;
-use laneway_node::internal::{Avoid, ReceiveIds};
+use laneway_node::cluster::Avoid;
+use laneway_node::waiting::ReceiveIds;
 use laneway_node::{ErrorClass, ErrorCode, RequestError};
 use laneway_wire::failover::{
     ABSENT_NODE, AVOID_HEADER, CLUSTER_HEADER, FAIL_FAST_HEADER, LOST_RECEIVES_HEADER, LOST_RECEIVES_MAX,

@@ -7,7 +7,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use laneway_node::internal::with_partial_reads;
+use laneway_node::routing::with_partial_reads;
 use laneway_wire::limits::{MISSING_PARTITIONS_HEADER, REQUIRE_COMPLETE_HEADER};
 
 use super::dispatch::error_response;

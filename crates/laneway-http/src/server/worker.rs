@@ -6,10 +6,11 @@ use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use laneway_core::internal::jobs::{Confirms, DeclaredLimit};
+use laneway_core::messages::jobs::{Confirms, DeclaredLimit};
 use laneway_node::access::Permission;
-use laneway_node::internal::{ReceiveContext, ReceiveIds, Worker};
 use laneway_node::messages::QueueRef;
+use laneway_node::waiting::workers::Worker;
+use laneway_node::waiting::{ReceiveContext, ReceiveIds};
 use laneway_wire::failover::{
     CONFIRMS_START_HEADER, JOB_ATTEMPTS_HEADER, JOB_ATTEMPTS_MAX, JOB_NAMES_BYTES_MAX, JOB_NAMES_HEADER,
 };

@@ -2,7 +2,7 @@
 //! and id count.
 
 use laneway_node::messages::ResourceId;
-use laneway_topics::internal::TopicRef;
+use laneway_topics::TopicRef;
 
 use crate::names::quoted;
 use crate::sqs::call::Call;

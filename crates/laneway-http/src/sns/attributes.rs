@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 
 use laneway_node::bounded_json;
-use laneway_topics::internal::{
-    RetryPolicy, SubscriptionSettings, TopicDetails, TopicSettings, is_content_type,
-};
+use laneway_topics::{RetryPolicy, SubscriptionSettings, TopicDetails, TopicSettings, is_content_type};
 use serde_json::{Value, json};
 
 use crate::names::quoted;

@@ -1,6 +1,6 @@
 //! Publish and PublishBatch.
 
-use laneway_topics::internal::{Error, Publish, Publisher};
+use laneway_topics::{Error, Publish, Publisher};
 use serde_json::{Value, json};
 
 use super::arn;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use laneway_topics::internal::{SubscriptionSettings, TopicSettings};
+use laneway_topics::{SubscriptionSettings, TopicSettings};
 
 use super::attributes::{edit_subscription, edit_topic, stored};
 

@@ -1,6 +1,6 @@
 //! Creating, confirming, reading, changing and deleting subscriptions.
 
-use laneway_topics::internal::{self as topics, Endpoint, Subscription, SubscriptionSettings, Topics};
+use laneway_topics::{self as topics, Endpoint, Subscription, SubscriptionSettings, Topics};
 use serde_json::{Value, json};
 
 use super::attributes::{self, boolean, edit_subscription};

@@ -1,6 +1,6 @@
 //! Creating, reading, changing, tagging and deleting topics.
 
-use laneway_topics::internal::{self as topics, Topic, TopicSettings};
+use laneway_topics::{self as topics, Topic, TopicSettings};
 use serde_json::{Value, json};
 
 use super::attributes::{self, boolean, edit_topic};

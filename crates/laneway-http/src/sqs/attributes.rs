@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use laneway_core::messages::VISIBILITY_SECONDS_MAX;
-use laneway_node::internal::Flag;
+use laneway_core::messages::{Flag, VISIBILITY_SECONDS_MAX};
 use laneway_node::messages::{DedupScope, Queue, QueueCounts, QueuePatch};
 use serde_json::{Value, json};
 

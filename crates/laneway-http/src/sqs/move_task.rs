@@ -1,6 +1,6 @@
 //! Message move tasks, which are redrives. A task's handle is `<queue name>:<redrive id>`.
 
-use laneway_core::internal::OnExpired;
+use laneway_core::messages::OnExpired;
 use laneway_node::messages::{
     self, ErrorCode, NewRedrive, PageRequest, QueueKey, QueueRef, RedriveStatus, ResourceId,
 };

@@ -2,8 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
-use laneway_node::internal::ReceiveMode;
-use laneway_node::messages::{Attribute, Error, ErrorCode, ReceiveRequest, ReceivedMessage};
+use laneway_node::messages::{Attribute, Error, ErrorCode, ReceiveMode, ReceiveRequest, ReceivedMessage};
 use serde_json::{Value, json};
 
 use super::batch::ENTRIES_MAX;

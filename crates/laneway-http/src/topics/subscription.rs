@@ -4,9 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::messages::{ErrorCode, QueueKey, QueueRef};
-use laneway_topics::internal::{
-    Endpoint, Error, RetryPolicy, Subscription, SubscriptionSettings, SubscriptionStatus,
-};
+use laneway_topics::{Endpoint, Error, RetryPolicy, Subscription, SubscriptionSettings, SubscriptionStatus};
 use laneway_wire::Given;
 use laneway_wire::topics as wire;
 

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use laneway_node::messages::Attribute;
-use laneway_topics::internal::{Error, Publish, TopicDetails, TopicRef, TopicSettings};
+use laneway_topics::{Error, Publish, TopicDetails, TopicRef, TopicSettings};
 use laneway_wire::queues::{QueueType, SendResponse, SendResult};
 use laneway_wire::topics as wire;
 

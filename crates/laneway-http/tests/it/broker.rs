@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::{FutureExt, StreamExt, stream};
 use laneway_http::{HttpConfig, Listener, serve_gateway};
 use laneway_node::access::MasterKey;
-use laneway_node::internal::test_util::{self, TestCluster, advance, eventually};
+use laneway_node::test_util::{self, TestCluster, advance, eventually};
 use laneway_node::{ClusterChange, EncryptionKey, FeatureLevel, Node, NodeConfig, NodeLimits, NodeSettings};
 use laneway_tls::Stream;
-use laneway_topics::internal as topics;
+use laneway_topics as topics;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -21,12 +21,12 @@ use tokio::time::Instant;
 use crate::client::{Answer, Client};
 
 fn start_topics(node: &Node, config: &mut HttpConfig, address: SocketAddr) -> topics::Dispatcher {
-    let webhooks = laneway_webhook::internal::Options::new(config.webhook_addresses.clone());
+    let webhooks = laneway_webhook::Options::new(config.webhook_addresses.clone());
     let options = topics::Options {
         region: config.sqs.region.clone(),
         account_id: config.sqs.account_id.clone(),
         origin: format!("http://{address}"),
-        outbound: laneway_webhook::internal::Outbound::new(&webhooks),
+        outbound: laneway_webhook::Outbound::new(&webhooks),
         budget: webhooks.budget,
     };
     let topics = config.topics.insert(topics::Topics::new(node.clone(), options));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use laneway_node::internal::test_util::advance;
+use laneway_node::test_util::advance;
 use laneway_tls::Stream;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use laneway_http::HttpConfig;
-use laneway_node::internal::test_util::until;
+use laneway_node::test_util::until;
 use serde_json::json;
 use tokio::time::Instant;
 

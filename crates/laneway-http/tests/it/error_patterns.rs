@@ -1,6 +1,6 @@
 //! Which parts of an error its pattern ignores.
 
-use laneway_node::internal::{common_error, error_pattern};
+use laneway_node::{common_error, error_pattern};
 
 #[test]
 fn pattern_ignores_ids_and_numbers_and_nothing_else() {

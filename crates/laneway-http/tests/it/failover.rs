@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt;
 use laneway_node::ClusterChange;
-use laneway_node::internal::test_util::{TestCluster, advance, eventually};
+use laneway_node::test_util::{TestCluster, advance, eventually};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_node::NodeSettings;
-use laneway_node::internal::test_util::{TestCluster, advance, until};
+use laneway_node::test_util::{TestCluster, advance, until};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_node::ClusterChange;
-use laneway_node::internal::test_util::{eventually, grow};
+use laneway_node::test_util::{eventually, grow};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

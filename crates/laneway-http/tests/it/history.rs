@@ -1,6 +1,6 @@
 //! Lane queues with a long history: pages of their lanes, and the advice to set a retention.
 
-use laneway_node::internal::test_util::{TestCluster, eventually};
+use laneway_node::test_util::{TestCluster, eventually};
 use serde_json::json;
 
 use crate::broker::Broker;

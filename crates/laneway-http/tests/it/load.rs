@@ -1,7 +1,7 @@
 //! The load of partitions, and who sees the names of hot queues and lanes.
 
 use laneway_node::access::{KeySpec, Principal};
-use laneway_node::internal::test_util::{advance, eventually};
+use laneway_node::test_util::{advance, eventually};
 
 use crate::broker::Broker;
 

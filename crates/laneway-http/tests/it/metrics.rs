@@ -70,7 +70,7 @@ async fn leader_without_a_quorum_reports_no_counts_and_no_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn series_of_a_peer_ends_when_it_is_removed() {
-    use laneway_node::internal::test_util::eventually;
+    use laneway_node::test_util::eventually;
 
     let (broker, mut others) = Broker::start_three().await;
     others.pop().unwrap().stop().await;

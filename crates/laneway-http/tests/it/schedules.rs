@@ -4,7 +4,7 @@ mod quota;
 
 use laneway_node::EncryptionKey;
 use laneway_node::access::{KeySpec, Principal};
-use laneway_node::internal::test_util::eventually;
+use laneway_node::test_util::eventually;
 use serde_json::{Value, json};
 
 use crate::broker::Broker;

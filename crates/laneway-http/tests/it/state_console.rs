@@ -1,7 +1,7 @@
 //! What an operator sees of the state store: its metrics and console views.
 
 use laneway_node::access::{KeySpec, Principal};
-use laneway_node::internal::test_util::eventually;
+use laneway_node::test_util::eventually;
 use serde_json::json;
 
 use crate::broker::Broker;

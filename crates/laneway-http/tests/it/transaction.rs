@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_node::internal::test_util::{TestCluster, eventually, until};
+use laneway_node::test_util::{TestCluster, eventually, until};
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, ack_item, messages, payloads, sorted_numbers};

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use laneway_core::access::{ApiKey, ApiKeyId};
-use laneway_core::internal::jobs::SenderId;
+use laneway_core::messages::jobs::SenderId;
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 

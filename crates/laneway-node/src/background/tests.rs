@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Leadership;
 use laneway_replica::clock::Clock;
-use laneway_replica::internal::PipelineFaults;
+use laneway_replica::faults::PipelineFaults;
 use laneway_replica::options::NodeSettings;
 use laneway_replica::seams::Seams;
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use super::health::Health;
 use super::{Next, Runner, Task, TaskStats, report_error, report_request_error, until_tick};
 use crate::Node;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::internal::test_util::{TestCluster, eventually, one_partition};
+use crate::test_util::{TestCluster, eventually, one_partition};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TASK: Task = Task::Timers;

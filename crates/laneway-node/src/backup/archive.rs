@@ -13,7 +13,6 @@ use laneway_core::registry::tables;
 use laneway_core::time::WallTime;
 use laneway_raft::Peers;
 use laneway_replica::clock::Clock;
-use laneway_replica::internal::{Fence, Shipped};
 use laneway_storage::wal::WalEntry;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,6 +25,8 @@ use super::log::LogRead;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::cluster::Cluster;
 use crate::routing::{AtLeader, Router, group_name};
+pub use laneway_replica::fence::Fence;
+pub use laneway_replica::hold::Shipped;
 
 /// Part of the report's error while the archive's directory can be read, and is empty.
 pub const ARCHIVE_MISSING: &str = "the archive is missing";

@@ -10,7 +10,7 @@ use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::{CatalogVersion, QueueId};
 use laneway_core::registry::{Write, tables};
 use laneway_raft::run_blocking;
-use laneway_replica::internal::Fence;
+use laneway_replica::fence::Fence;
 use laneway_storage::failpoint;
 use tokio::sync::watch;
 

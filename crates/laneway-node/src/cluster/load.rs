@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_raft::node_number;
-use laneway_replica::internal::Work;
+use laneway_replica::load::Work;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::command::Command;
 use laneway_core::controls::ControlCommand;
-use laneway_core::ids::{LaneId, LeaseId, Offset, PartitionId, QueueId};
-use laneway_core::internal::history::{
+use laneway_core::history::{
     Attempt, Details, FAILURE_TEXT_BYTES_MAX, Failure, HistoryCommand, HistoryKey, STACK_BYTES_MAX,
 };
+use laneway_core::ids::{LaneId, LeaseId, Offset, PartitionId, QueueId};
 use laneway_core::messages::{Position, Receipt};
 use laneway_replica::partition::{Ask, Running};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, MovedKey};
+use laneway_core::messages::controls::{ControlOp, MovedKey};
 use laneway_core::messages::{
     MessageCommand, MessageReply, Operation, Position, Receipt, Rejection, Transfer, uuid_v7,
 };

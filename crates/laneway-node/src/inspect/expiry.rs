@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
-use laneway_replica::internal::RetentionNote;
+use laneway_replica::retention_notes::RetentionNote;
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::access::Principal;

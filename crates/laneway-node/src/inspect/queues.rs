@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::Setting;
+use laneway_core::messages::Setting;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::timeline::{Counter, Depth, Point, Readings};

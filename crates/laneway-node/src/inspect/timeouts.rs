@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
-use laneway_core::internal::workflows::WorkflowId;
+use laneway_core::messages::workflows::WorkflowId;
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
 use serde::{Deserialize, Serialize};

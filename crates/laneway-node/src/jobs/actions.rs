@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{JobEnd, JobId, JobKey, JobState, JobView, JobWait};
-use laneway_core::internal::{Intervened, MessageAction};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{JobEnd, JobId, JobKey, JobState, JobView, JobWait};
 use laneway_core::messages::{MessageReply, Operation, Position, Rejection};
+use laneway_core::parking::{Intervened, MessageAction};
 
 use super::Jobs;
 use super::errors::done_but_unread;

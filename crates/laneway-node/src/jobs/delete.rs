@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use laneway_core::ids::{PartitionId, Slot};
-use laneway_core::internal::jobs::{DeleteRecords, JobView, PackId, RecordFilter, RecordKind};
+use laneway_core::messages::jobs::{DeleteRecords, JobView, PackId, RecordFilter, RecordKind};
 use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};

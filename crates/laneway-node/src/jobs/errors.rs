@@ -1,7 +1,7 @@
 //! The errors of requests for records. Peers do not know their codes, so only gateways make them.
 
-use laneway_core::internal::jobs::JobRecord;
-use laneway_core::internal::workflows::{WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX, WorkflowRefusal};
+use laneway_core::messages::jobs::JobRecord;
+use laneway_core::messages::workflows::{WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX, WorkflowRefusal};
 
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::error::failed;

@@ -1,8 +1,8 @@
 //! Finding a job by a chosen id in any slot, by its message, or by its unique key.
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::jobs::{EntryKind, JobId, JobRef, PackKey};
 use laneway_core::messages::Position;
+use laneway_core::messages::jobs::{EntryKind, JobId, JobRef, PackKey};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobFilter, JobId, JobKey, Listed, Located, PackQuery};
+use laneway_core::messages::jobs::{JobFilter, JobId, JobKey, Listed, Located, PackQuery};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 

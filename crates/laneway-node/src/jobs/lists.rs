@@ -7,7 +7,7 @@ pub(crate) mod memos;
 pub(crate) mod read;
 
 use bytes::Bytes;
-use laneway_core::internal::jobs::Attempt;
+use laneway_core::messages::jobs::Attempt;
 use serde::{Deserialize, Serialize};
 
 use crate::messages::WallTime;

@@ -3,7 +3,7 @@
 
 pub(crate) mod bodies;
 
-use laneway_core::internal::jobs::{JobFilter, JobKey, JobState, JobView, Listed};
+use laneway_core::messages::jobs::{JobFilter, JobKey, JobState, JobView, Listed};
 
 use self::bodies::{Candidate, Matches};
 use super::Jobs;

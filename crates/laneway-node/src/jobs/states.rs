@@ -2,7 +2,7 @@
 //! counted by scans, a batch at a time, and so are the open jobs of a queue that also has plain messages.
 
 use laneway_core::ids::Slot;
-use laneway_core::internal::jobs::{JobState, JobView, PackId, StateCounts};
+use laneway_core::messages::jobs::{JobState, JobView, PackId, StateCounts};
 
 use super::Jobs;
 use super::list::{format_cursor, resume};

@@ -1,7 +1,7 @@
 //! Waking a job with a signal.
 
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{JobId, JobState, JobView};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{JobId, JobState, JobView};
 use laneway_core::messages::{MessageReply, Operation};
 use laneway_storage::codec;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_all};
 use laneway_core::ids::{QueueId, Slot};
-use laneway_core::internal::jobs::JobId;
+use laneway_core::messages::jobs::JobId;
 use tokio::time::{sleep, timeout};
 
 use super::Jobs;

@@ -7,3 +7,6 @@ pub(crate) mod list;
 mod packed;
 pub(crate) mod read;
 mod tenant;
+
+pub use self::create::{StepJob, StepRequest, WorkflowRequest};
+pub use self::read::WorkflowStatus;

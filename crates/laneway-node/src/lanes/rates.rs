@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use laneway_core::catalog::CatalogMachine;
 use laneway_core::ids::{QueueId, Slot};
-use laneway_core::internal::controls::Rate;
+use laneway_core::messages::limits::Rate;
 use laneway_core::registry::{Entry, Table, Write, tables};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};

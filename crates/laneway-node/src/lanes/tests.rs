@@ -26,9 +26,9 @@ use crate::api::{
     ConfigureRequest, ErrorClass, ErrorCode, PopLanes, PopSource, PushItem, PushRequest, QUEUE_MODE_GROUP,
     RequestError,
 };
-use crate::internal::test_util::lone_node;
 use crate::node::Node;
 use crate::routing::{RetryDeadline, RouteError, Target, after_another_attempt};
+use crate::test_util::lone_node;
 use crate::{NodeConfig, NodeLimits};
 
 const SOON: Duration = Duration::from_secs(10);

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use laneway_core::ids::{Offset, QueueId};
-use laneway_core::internal::controls::{Flag, REASON_EXPIRED};
+use laneway_core::messages::controls::REASON_EXPIRED;
 use laneway_core::messages::{
-    AdminAction, AdminReply, Age, DeadLetterCopy, MessageCommand, MessageReply, Operation, QueueAction,
+    AdminAction, AdminReply, Age, DeadLetterCopy, Flag, MessageCommand, MessageReply, Operation, QueueAction,
     TRACKED_MESSAGES_MAX,
 };
 use laneway_replica::spans::Stage;

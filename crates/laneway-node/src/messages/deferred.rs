@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::Setting;
-use laneway_core::internal::jobs::{JobFilter, JobState};
+use laneway_core::messages::Setting;
+use laneway_core::messages::jobs::{JobFilter, JobState};
 use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, Due, RequeueTo};
+use laneway_core::messages::controls::{ControlOp, Due, RequeueTo};
 use laneway_core::messages::{DeliveryState, MessageCommand, MessageReply, Operation, Position, Settle};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::Stamps;
@@ -68,7 +68,8 @@ impl Messages {
                 };
                 let request = SettleRequest {
                     receipts: batch.iter().map(nack).collect(),
-                    lenient: true, extras: Vec::new()
+                    lenient: true,
+                    extras: Vec::new(),
                 };
                 let results = match self.settle(&QueueRef::from(&**queue), request, None).await {
                     Err(error) if error.code == ErrorCode::QueueNotFound => break,

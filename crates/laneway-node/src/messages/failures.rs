@@ -1,7 +1,7 @@
 //! The failures of a message queue's dead letter. They leave memory with the move, and are stored in its
 //! envelope.
 
-use laneway_core::internal::history::{Failure, HistoryKey};
+use laneway_core::history::{Failure, HistoryKey};
 use laneway_core::messages::Position;
 use laneway_storage::codec::{self, Attribute, Envelope};
 
@@ -75,7 +75,7 @@ impl Leader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use laneway_core::internal::history::Cause;
+    use laneway_core::history::Cause;
     use laneway_core::time::WallTime;
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::internal::controls::id_tag;
+use laneway_core::messages::controls::id_tag;
 use laneway_core::messages::{Age, Position};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::internal::{Intervened, MessageAction};
 use laneway_core::messages::{
     DeliveryState, LaneName, MessageCommand, MessageReply, Operation, Position, Rejection, Settle,
 };
+use laneway_core::parking::{Intervened, MessageAction};
 use laneway_core::partition::{MessageTables, MessageView};
 use laneway_core::time::{LeaseTime, Stamps};
 use laneway_replica::Replicas;

@@ -1,7 +1,7 @@
 //! The job controls that are stored with a message, as a hidden attribute.
 
-use laneway_core::internal::controls::PRIORITY_MAX;
-use laneway_core::internal::jobs::{JobId, JobRetry, SenderId};
+use laneway_core::messages::controls::PRIORITY_MAX;
+use laneway_core::messages::jobs::{JobId, JobRetry, SenderId};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, Grant, ReceivePlan};
-use laneway_core::internal::jobs::Recipient;
-use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
+use laneway_core::messages::controls::{ControlOp, Grant};
+use laneway_core::messages::jobs::Recipient;
+use laneway_core::messages::{
+    MessageCommand, MessageReply, Operation, Receive, ReceivePlan, Received, Settle,
+};
 use laneway_replica::Replicas;
 use laneway_replica::ready::Consumer;
 use serde::{Deserialize, Serialize};

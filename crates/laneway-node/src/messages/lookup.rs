@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
-use laneway_core::internal::controls::id_tag;
+use laneway_core::messages::controls::id_tag;
 use laneway_core::messages::{Age, Position, uuid_v7};
 use laneway_core::partition::MessageTables;
 use laneway_replica::Replicas;

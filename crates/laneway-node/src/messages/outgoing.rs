@@ -1,7 +1,7 @@
 //! What a sender gives the broker with a message, and what it gets back.
 
-use laneway_core::internal::controls::{Due, Once};
-use laneway_core::internal::jobs::{JobId, JobRef, JobRetry, NAME_BYTES_MAX, SenderId, clipped};
+use laneway_core::messages::controls::{Due, Once};
+use laneway_core::messages::jobs::{JobId, JobRef, JobRetry, NAME_BYTES_MAX, SenderId, clipped};
 use serde::Serialize;
 
 use super::{Attribute, DeadLetterInfo, NewMessage, SentMessage, WallTime};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
-use laneway_core::internal::controls::{MovedKey, Requeue, RequeueTo, id_tag};
+use laneway_core::messages::controls::{MovedKey, Requeue, RequeueTo, id_tag};
 use laneway_core::messages::{Age, Position, uuid_v7};
 use laneway_raft::read_blocking;
 use laneway_replica::spans::{Span, Stage};

@@ -4,9 +4,8 @@
 //! make the same choice for the same keys.
 
 use laneway_core::ids::{QueueId, Slot};
-use laneway_core::internal::controls::Flag;
-use laneway_core::internal::jobs::JobId;
-use laneway_core::messages::standard_slot;
+use laneway_core::messages::jobs::JobId;
+use laneway_core::messages::{Flag, standard_slot};
 
 use super::Queue;
 use super::idempotency::{hash64, hash128};
@@ -74,8 +73,8 @@ pub(crate) fn tenant_slot(queue: &Queue, tenant: &str) -> Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::test_util::TestCluster;
     use crate::messages::{NewQueue, QueuePatch, QueueRef, QueueType};
+    use crate::test_util::TestCluster;
 
     const CHOSEN: u128 = 1;
     const UNIQUE: u128 = 2;

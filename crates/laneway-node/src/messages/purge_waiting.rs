@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
-use laneway_core::internal::controls::{ControlOp, PurgeWaiting};
+use laneway_core::messages::controls::{ControlOp, PurgeWaiting};
 use laneway_core::messages::{Idempotency, MessageReply, Operation, Position};
 
 use super::idempotency::{hash128, idempotency};

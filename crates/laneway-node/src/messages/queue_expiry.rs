@@ -12,8 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use laneway_core::ids::{CatalogVersion, QueueId};
-use laneway_core::internal::controls::Setting;
-use laneway_core::messages::{AdminAction, QueueAction};
+use laneway_core::messages::{AdminAction, QueueAction, Setting};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
-use laneway_core::internal::controls::Flag;
 use laneway_core::messages::{
-    AdminAction, AdminCommand, AdminError, AdminReply, Idempotency, MessageReply, Operation, QueueAction,
-    QueueKey, QueueType, Rejection,
+    AdminAction, AdminCommand, AdminError, AdminReply, Flag, Idempotency, MessageReply, Operation,
+    QueueAction, QueueKey, QueueType, Rejection,
 };
 
 use super::idempotency::idempotency;

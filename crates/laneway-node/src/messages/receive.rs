@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, try_join_all};
 use laneway_core::ids::{PartitionId, Slot};
-use laneway_core::internal::jobs::{Confirms, Recipient};
+use laneway_core::messages::jobs::{Confirms, Recipient};
 use laneway_core::messages::{Idempotency, Receive, ResourceId};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until, timeout};

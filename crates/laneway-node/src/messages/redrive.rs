@@ -7,8 +7,7 @@ pub(crate) mod step;
 use std::time::Duration;
 
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::OnExpired;
-use laneway_core::messages::{AdminAction, AdminReply, QueueAction, RedriveEstimate};
+use laneway_core::messages::{AdminAction, AdminReply, OnExpired, QueueAction, RedriveEstimate};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,7 @@
 //! Dead-lettering by receipt. One commit decides it, and the leader moves the messages afterwards.
 
 use futures_util::future::BoxFuture;
-use laneway_core::internal::jobs::NackReason;
+use laneway_core::messages::settlement::NackReason;
 
 use super::records::settling::Extras;
 use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{MessageId, QueueId, Slot};
-use laneway_core::internal::controls::{
+use laneway_core::messages::controls::{
     ControlItem, ControlOp, Due, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
 };
-use laneway_core::internal::jobs::{JOB_RECORD_BYTES, JobId, Keep, SenderId};
+use laneway_core::messages::jobs::{JOB_RECORD_BYTES, JobId, Keep, SenderId};
 use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane, Sent, uuid_v7};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec::Envelope;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::CatalogVersion;
-use laneway_core::internal::controls::Flag;
-use laneway_core::internal::jobs::SenderId;
-use laneway_core::messages::{Idempotency, MessageReply, QueueType, Rejection, ResourceId, Sent, Settings};
+use laneway_core::messages::jobs::SenderId;
+use laneway_core::messages::{
+    Flag, Idempotency, MessageReply, QueueType, Rejection, ResourceId, Sent, Settings,
+};
 use laneway_raft::FeatureLevel;
 use laneway_replica::spans::Stage;
 use tokio::time::Instant;

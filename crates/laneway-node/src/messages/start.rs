@@ -1,7 +1,7 @@
 //! Confirming the start of a job's last attempt.
 
-use laneway_core::internal::controls::ControlOp;
 use laneway_core::messages::Operation;
+use laneway_core::messages::controls::ControlOp;
 
 use crate::messages::leader::{Apply, Indexed};
 use crate::messages::{Error, Messages, QueueRef, SettleError, validate};

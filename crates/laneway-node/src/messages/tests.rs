@@ -14,7 +14,7 @@ use laneway_replica::clock::Clock;
 
 use super::*;
 use crate::Node;
-use crate::internal::test_util::{TestClock, TestCluster, until};
+use crate::test_util::{TestClock, TestCluster, until};
 
 struct Fixture {
     node: Node,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::state::{MessageFailure, MessagePart};
 use laneway_core::messages::{Rejection, SendBatch, Sent};
 use laneway_core::reply::Pushed;
+use laneway_core::state::{MessageFailure, MessagePart};
 use laneway_replica::spans::Stage;
 
 use super::leader::Leader;

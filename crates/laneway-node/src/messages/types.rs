@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use laneway_core::internal::jobs::{JobId, JobRef};
+use laneway_core::messages::jobs::{JobId, JobRef};
 use laneway_replica::spans::TraceParent;
 use serde::{Deserialize, Serialize};
 
@@ -173,7 +173,8 @@ impl Default for ReceiveRequest {
             messages_max: 1,
             wait_seconds: None,
             visibility_seconds: None,
-            bytes_max: None, context: None
+            bytes_max: None,
+            context: None,
         }
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, QueueId};
-use laneway_core::internal::controls::{ControlOp, Flag};
-use laneway_core::messages::{Age, ExpiredPrefix, MessageCommand, Operation, Position};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::{Age, ExpiredPrefix, Flag, MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
 use laneway_raft::FeatureLevel;

@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use laneway_core::internal::controls::{GROUP_MARK, Setting};
-use laneway_core::messages::VISIBILITY_SECONDS_MAX;
+use laneway_core::messages::controls::GROUP_MARK;
+use laneway_core::messages::{Setting, VISIBILITY_SECONDS_MAX};
 
 use super::header::HEADER_NAME;
 use super::{

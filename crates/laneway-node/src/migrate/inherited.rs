@@ -10,7 +10,7 @@ use laneway_core::registry::Write;
 use laneway_core::registry::tables::{INHERITED, RENEWED_MAX_WAITS};
 use laneway_core::settings::QueueRow;
 use laneway_raft::FeatureLevel;
-use laneway_replica::internal::stored_level;
+use laneway_replica::level::stored_level;
 
 const LEVEL_3: FeatureLevel = FeatureLevel(3);
 
@@ -98,7 +98,7 @@ fn has_level_3(catalog: &CatalogMachine) -> bool {
 #[cfg(test)]
 mod tests {
     use laneway_core::catalog::{CatalogCommand, CatalogLimits, Patch, SettingsPatch};
-    use laneway_replica::internal::ClusterLevel;
+    use laneway_replica::level::ClusterLevel;
 
     use super::*;
 

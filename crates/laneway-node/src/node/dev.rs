@@ -295,7 +295,8 @@ impl Node {
         }
         let request = SettleRequest {
             receipts,
-            lenient: false, extras: Vec::new()
+            lenient: false,
+            extras: Vec::new(),
         };
         drop(self.message_queues().settle(queue, request, None).await);
         true
@@ -308,7 +309,8 @@ impl Node {
             .map(|receipt| (receipt, SettleAction::Release));
         let request = SettleRequest {
             receipts: receipts.collect(),
-            lenient: false, extras: Vec::new()
+            lenient: false,
+            extras: Vec::new(),
         };
         drop(self.message_queues().settle(queue, request, None).await);
     }

@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use crate::api::*;
-use crate::lanes::{PopReply, PopRequest};
 use crate::lanes::dead_letters::Audience;
+use crate::lanes::{PopReply, PopRequest};
 use crate::waiting::context::ReceiveContext;
 
 impl Node {

@@ -22,7 +22,6 @@ use laneway_raft::{GENERATION_MAX, run_blocking};
 use laneway_replica::seams::Seams;
 use laneway_storage::backup::BackupHeader;
 use laneway_storage::vfs::Vfs;
-use laneway_storage::wal::WalEntry;
 use serde::{Deserialize, Serialize};
 
 pub use self::base::{Unpacked, Unpacker};
@@ -38,6 +37,7 @@ use crate::encryption::key_id;
 use crate::identity::Identity;
 use crate::options::{EncryptionKey, NodeConfig};
 use crate::routing::features::feature_level;
+pub use laneway_storage::wal::WalEntry;
 
 /// What the data is for: the settings of the node that will serve it.
 #[derive(Clone, Debug)]
@@ -469,7 +469,7 @@ fn reset(
     is_restore: bool,
 ) -> io::Result<()> {
     for &(group, index) in &progress.last_indexes {
-        laneway_raft::internal::rewind(&data.wal, group, index)?;
+        laneway_raft::rewind(&data.wal, group, index)?;
     }
     let entry = CatalogEntry {
         stamps,

@@ -6,7 +6,7 @@ mod tests;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Peers;
-use laneway_replica::internal::Work;
+use laneway_replica::load::Work;
 
 use super::Node;
 use crate::api::RequestError;

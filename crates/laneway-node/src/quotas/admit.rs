@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use laneway_core::ids::{QueueId, Slot};
-use laneway_core::internal::Growth;
-use laneway_core::internal::controls::Flag;
-use laneway_core::messages::{AdminAction, LaneName, Queue, QueueAction, QueueKey};
+use laneway_core::memory::Growth;
+use laneway_core::messages::{AdminAction, Flag, LaneName, Queue, QueueAction, QueueKey};
 
 use super::ledger::Reservation;
 use super::measure::{KEY_RATE_BYTES, LaneKey};

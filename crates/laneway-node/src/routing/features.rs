@@ -21,7 +21,7 @@ use laneway_core::catalog::CatalogReply;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
 use laneway_replica::Replicas;
-use laneway_replica::internal::{ClusterLevel, stored_level};
+use laneway_replica::level::{ClusterLevel, stored_level};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

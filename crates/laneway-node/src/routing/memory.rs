@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_core::catalog::{CatalogCommand, GroupCommand};
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::{Growth, QUEUE_POINTER_BYTES, RowKind};
+use laneway_core::memory::{Growth, QUEUE_POINTER_BYTES, RowKind};
 use laneway_replica::Replicas;
 use laneway_replica::memory::policy::Level;
 use laneway_replica::partition::Running;

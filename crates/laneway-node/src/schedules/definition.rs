@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use laneway_core::internal::jobs::JobRetry;
+use laneway_core::messages::jobs::JobRetry;
 use laneway_core::registry::Entry;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;

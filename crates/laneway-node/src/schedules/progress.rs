@@ -2,7 +2,7 @@
 //! list.
 
 use laneway_core::command::Block;
-use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
+use laneway_core::state::{Action, Key, Kind, NewValue, Operation};
 use laneway_core::time::WallTime;
 use laneway_storage::codec;
 use serde::de::DeserializeOwned;

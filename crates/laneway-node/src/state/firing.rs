@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use laneway_core::ids::Slot;
-use laneway_core::internal::state::{Action, Clock, Operation, Record, Value};
+use laneway_core::state::{Action, Clock, Operation, Record, Value};
 use laneway_replica::partition::{PartitionHandle, Running};
 
 use super::{Fetch, StateOp, StateRequest, StateStore};

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{BundleId, LaneId, PartitionId};
-use laneway_core::internal::state::{Clock, Key, Kind, Record, StateCounts, StreamScope};
+use laneway_core::partition::StateCounts;
 use laneway_core::reply::Refusal;
+use laneway_core::state::{Clock, Key, Kind, Record, StreamScope};
 use laneway_core::time::{Stamps, WallTime};
 use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Running};

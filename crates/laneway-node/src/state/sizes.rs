@@ -1,7 +1,7 @@
 //! The sizes that quotas and the memory account charge for state operations. A record does not know the size
 //! of its value, so a read reserves the most that it could return before it loads anything.
 
-use laneway_core::internal::state::{Action, Kind, Operation};
+use laneway_core::state::{Action, Kind, Operation};
 
 use super::{Fetch, SCHEDULES_NAMESPACE, StateOp, StateRequest};
 
@@ -100,7 +100,7 @@ impl StateRequest {
 
 #[cfg(test)]
 mod tests {
-    use laneway_core::internal::state::Key;
+    use laneway_core::state::Key;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use laneway_core::internal::state::Key;
+use laneway_core::state::Key;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::BundleId;
-use laneway_core::internal::state::{CursorMove, Kind, Operation, Record, Verdict};
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::{GroupStart, QueueRow};
+use laneway_core::state::{CursorMove, Kind, Operation, Record, Verdict};
 use laneway_core::time::WallTime;
 use laneway_storage::{Buffer, codec};
 use serde::{Deserialize, Serialize};

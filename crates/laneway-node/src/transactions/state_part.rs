@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::state::{
+use laneway_core::reply::{Refusal, Reply};
+use laneway_core::state::{
     CursorMove, Extent, Key, MessagePart, Operation, Rejection, StatePart, StateReply,
 };
-use laneway_core::reply::{Refusal, Reply};
 use laneway_replica::partition::{BundleAsk, PartitionHandle, Running};
 use laneway_replica::position::At;
 use laneway_storage::codec;

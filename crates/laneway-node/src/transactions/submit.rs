@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use laneway_core::command::{Block, RequestKey};
 use laneway_core::ids::{BundleId, PartitionId};
-use laneway_core::internal::state::{
-    Action, Kind, MessageFailure, MessagePart, Rejection, StatePart, StateReply,
-};
 use laneway_core::messages::Rejection::{KeyPending, Outdated, QueueGone};
 use laneway_core::reply::{Refusal, Reply};
+use laneway_core::state::{Action, Kind, MessageFailure, MessagePart, Rejection, StatePart, StateReply};
 use laneway_storage::Buffer;
 use tokio::time::Instant;
 

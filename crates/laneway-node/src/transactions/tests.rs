@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use laneway_core::ids::{BundleId, PartitionId};
-use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
 use laneway_core::reply::BundleEnd;
+use laneway_core::state::{Action, Key, Kind, NewValue, Operation};
 use tokio::time::timeout;
 
 use super::commit::{abort_part, commit_part};
@@ -13,8 +13,8 @@ use super::request::{Aborted, Committed, Fetch, StateOp, StateRequest};
 use super::state_part::StateTransact;
 use crate::Node;
 use crate::api::{ErrorCode, RequestError, TransactRequest};
-use crate::internal::test_util::{TestCluster, until};
 use crate::routing::AtLeader;
+use crate::test_util::{TestCluster, until};
 
 const COORDINATOR: PartitionId = PartitionId(0);
 const PARTICIPANT: PartitionId = PartitionId(1);

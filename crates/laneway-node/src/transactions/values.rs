@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use laneway_core::internal::state::{Record, TimerMessage, Value, value_lane};
+use laneway_core::state::{Record, TimerMessage, Value, value_lane};
 use laneway_core::time::{Stamps, WallTime};
 use laneway_raft::read_blocking;
 use laneway_replica::partition::{PartitionHandle, Stores};

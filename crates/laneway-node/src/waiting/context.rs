@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use laneway_core::internal::jobs::Confirms;
+use laneway_core::messages::jobs::Confirms;
 
 use super::lost::ReceiveIds;
 use super::workers::Worker;

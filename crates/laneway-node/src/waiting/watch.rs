@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::Flag;
+use laneway_core::messages::Flag;
 use laneway_replica::ready::Consumer;
 use tokio::time::{Instant, sleep, timeout};
 

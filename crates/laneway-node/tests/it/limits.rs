@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use laneway_core::catalog::{Patch, SettingsPatch};
 use laneway_core::ids::Offset;
-use laneway_core::internal::state::{Action, Key, Kind, Operation};
+use laneway_core::state::{Action, Key, Kind, Operation};
 use laneway_node::budget::ResponseBudget;
-use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
+use laneway_node::transactions::{Fetch, StateOp, StateRequest};
 use laneway_node::{
     FetchRead, FetchRequest, Node, NodeConfig, PushReply, PushRequest, Trace, TransactRequest,
 };

@@ -19,7 +19,7 @@ mod stopped_log;
 mod support;
 // Enabling `test-util` would take a dev-dependency on this crate itself, and `cargo test --lib` would then
 // compile it twice.
-#[path = "../../src/internal/test_util.rs"]
+#[path = "../../src/test_util.rs"]
 pub mod test_util;
 mod three;
 mod unchanged;
@@ -27,4 +27,4 @@ mod waiting;
 
 use test_seed as _;
 
-use laneway_node::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError, internal};
+use laneway_node::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError};

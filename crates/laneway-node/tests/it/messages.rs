@@ -34,7 +34,7 @@ mod tasks;
 #[cfg(test)]
 mod turns;
 
-use laneway_core::internal::OnExpired;
+use laneway_core::messages::OnExpired;
 use laneway_node::Node;
 use laneway_node::jobs::Jobs;
 use laneway_node::messages::*;

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::time::WallTime;
-use laneway_node::backup::{BackupHeader, FEATURE_LEVEL};
-use laneway_node::internal::restore_on;
+use laneway_node::backup::{BackupHeader, FEATURE_LEVEL, restore_on};
 use laneway_node::{FeatureLevel, Node, PeerNetOptions};
 use laneway_raft::{
     GENERATION_TAKEOVER, NodeIntroduction, PeerOptions, PeerService, Peers, TcpTransport, node_id,

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
-use laneway_node::internal::Avoid;
+use laneway_node::cluster::Avoid;
 use laneway_node::{
     AckOutcome, ClusterChange, ClusterGroup, Node, NodeConfig, PopLanes, PushReply, PushRequest,
 };

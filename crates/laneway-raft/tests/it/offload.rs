@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use laneway_raft::internal::offload_rest;
-use laneway_raft::{PeerCallError, PeerService, Peers, TcpTransport, offload_future};
+use laneway_raft::{PeerCallError, PeerService, Peers, TcpTransport, offload_future, offload_rest};
 use tokio::sync::{Barrier, Semaphore};
 use tokio::task::JoinSet;
 

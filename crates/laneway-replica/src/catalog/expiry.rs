@@ -10,7 +10,7 @@ use laneway_core::time::WallTime;
 
 use super::CatalogHandle;
 use crate::clock::{Clock, ClusterClock};
-use crate::internal::report_request_error;
+use crate::tasks::report_request_error;
 
 /// Also the time that consumers get to renew their queues after the cluster was down.
 const PERIOD: Duration = Duration::from_secs(600);

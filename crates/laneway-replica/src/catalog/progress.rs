@@ -5,8 +5,7 @@
 //! was just opened treats all earlier changes as due.
 
 use laneway_core::catalog::{CatalogCommand, CatalogMachine};
-use laneway_core::internal::controls::Setting;
-use laneway_core::messages::{AdminAction, QueueAction};
+use laneway_core::messages::{AdminAction, QueueAction, Setting};
 use laneway_raft::FeatureLevel;
 
 use super::CatalogHandle;

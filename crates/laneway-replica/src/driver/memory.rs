@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::{Growth, RowKind};
+use laneway_core::memory::{Growth, RowKind};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

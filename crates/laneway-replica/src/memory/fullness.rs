@@ -1,6 +1,6 @@
 //! Admits new stored state by the rules of `policy.rs`.
 
-use laneway_core::internal::{Growth, RowKind};
+use laneway_core::memory::{Growth, RowKind};
 
 use super::policy::{Capacity, Fullness, Level, Report};
 use super::{MemoryAccount, MemoryCharge, MemoryKind};

@@ -5,8 +5,8 @@
 #[cfg(test)]
 mod tests;
 
-use laneway_core::internal::jobs::PackPolicy;
-use laneway_core::internal::{BytesByStage, Growth, Stage};
+use laneway_core::memory::{BytesByStage, Growth, Stage};
+use laneway_core::messages::jobs::PackPolicy;
 
 /// The excess at which every share is zero. The rest of the reserve is for transactions that ack.
 const SHARED_PERCENT: u64 = 80;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::{BytesByStage, Owner};
+use laneway_core::memory::{BytesByStage, Owner};
 
 use super::MemoryAccount;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::{BytesByKind, BytesByStage, Owner, RowKind};
+use laneway_core::memory::{BytesByKind, BytesByStage, Owner, RowKind};
 use parking_lot::Mutex;
 
 use super::policy;

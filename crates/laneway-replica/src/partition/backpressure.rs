@@ -10,8 +10,9 @@ use std::sync::atomic::Ordering;
 
 use laneway_core::command::{Claim, Command};
 use laneway_core::ids::{LaneId, QueueId};
-use laneway_core::internal::Owner;
-use laneway_core::internal::controls::{LaneChoice, ReceivePlan};
+use laneway_core::memory::Owner;
+use laneway_core::messages::ReceivePlan;
+use laneway_core::messages::controls::LaneChoice;
 use laneway_core::partition::PartitionMachine;
 use tokio::time::Instant;
 

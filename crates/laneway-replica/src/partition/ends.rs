@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{JobId, JobState};
-use laneway_core::internal::state::Key;
+use laneway_core::messages::jobs::{JobId, JobState};
 use laneway_core::partition::MessageTables;
+use laneway_core::state::Key;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_128;

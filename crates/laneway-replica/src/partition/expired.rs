@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use laneway_core::command::Command;
 use laneway_core::ids::{LaneId, Offset};
-use laneway_core::internal::controls::ControlOp;
+use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::partition::LaneView;
 use laneway_core::reply::Outcome;

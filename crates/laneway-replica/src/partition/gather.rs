@@ -6,7 +6,7 @@
 
 use laneway_core::command::Command;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::ControlOp;
+use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, Operation};
 
 use super::ready::{group_key, messages_key};

@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering;
 
 use laneway_core::command::{Ack, AckStatus, Command, NackContext};
-use laneway_core::internal::Growth;
-use laneway_core::internal::state::MessagePart;
+use laneway_core::memory::Growth;
+use laneway_core::state::MessagePart;
 
 use super::running::Running;
 use super::state::Request;

@@ -5,14 +5,14 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Command};
 use laneway_core::ids::{Offset, QueueId};
-use laneway_core::internal::MessageAction;
-use laneway_core::internal::controls::{ControlOp, ReceivePlan};
-use laneway_core::internal::jobs::{Confirms, JobKey, Keep};
-use laneway_core::internal::workflows::WorkflowCommand;
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{Confirms, JobKey, Keep};
+use laneway_core::messages::workflows::WorkflowCommand;
 use laneway_core::messages::{
-    DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
-    Rejection, SendBatch, SendItem, SendLane, Sent, SettleAction,
+    DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, ReceivePlan,
+    Received, Rejection, SendBatch, SendItem, SendLane, Sent, SettleAction,
 };
+use laneway_core::parking::MessageAction;
 use laneway_core::reply::Reply;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use laneway_core::ids::{CatalogVersion, QueueId};
-use laneway_core::internal::controls::FencingToken;
+use laneway_core::messages::controls::FencingToken;
 use parking_lot::Mutex;
 
 use super::Running;

@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::controls::{LaneChoice, ReceivePlan};
+use laneway_core::messages::ReceivePlan;
+use laneway_core::messages::controls::LaneChoice;
 use laneway_core::time::WallTime;
 
 use super::Running;

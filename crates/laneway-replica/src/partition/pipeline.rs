@@ -7,9 +7,9 @@
 
 use laneway_core::command::Command;
 use laneway_core::controls::ControlCommand;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::state::{LaneWork, StateCommand};
+use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::state::{LaneWork, StateCommand};
 
 use super::messages::dedup_keys;
 use super::state::Request;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use laneway_core::command::{Block, Claim, Command, Push, PushItem, RequestKey};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{LaneId, LeaseId, Offset};
-use laneway_core::internal::{Intervention, LaneAction};
+use laneway_core::parking::{Intervention, LaneAction};
 use laneway_core::reply::{Claimed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;

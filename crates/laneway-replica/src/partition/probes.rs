@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use laneway_core::command::{Ack, AckStatus, Command};
 use laneway_core::ids::QueueId;
-use laneway_core::internal::state::StateCommand;
 use laneway_core::messages::{MessageCommand, Receipt, SettleAction};
 use laneway_core::partition::PartitionMachine;
+use laneway_core::state::StateCommand;
 use tokio::time::Instant;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(10);

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use laneway_core::command::Command;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::state::{Kind, StateCommand};
+use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::Effect;
+use laneway_core::state::{Kind, StateCommand};
 
 use super::ends::{change_id, key_id};
 use super::{Running, occupancy};

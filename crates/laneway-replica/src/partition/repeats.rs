@@ -3,9 +3,9 @@
 //!
 //! Like a lookup of a dedup id, it blocks the actor. The packs' filters spare nearly every new id that read.
 
-use laneway_core::internal::jobs::{PackFrame, PackId};
-use laneway_core::internal::state::{MessagePart, value_lane};
+use laneway_core::messages::jobs::{PackFrame, PackId};
 use laneway_core::messages::{MessageCommand, MessageReply};
+use laneway_core::state::{MessagePart, value_lane};
 use laneway_core::time::WallTime;
 use laneway_storage::payload::PayloadStore;
 

@@ -3,11 +3,11 @@
 
 use laneway_core::command::{Ack, AckStatus, Command};
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::state::{Action, Key, Kind};
-use laneway_core::internal::workflows::WorkflowCommand;
-use laneway_core::internal::{Growth, Owner};
+use laneway_core::memory::{Growth, Owner};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::workflows::WorkflowCommand;
 use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::state::{Action, Key, Kind};
 
 use super::state::Request;
 use super::{Ask, Running};

@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use laneway_core::command::Command;
-use laneway_core::internal::RecoveryCommand;
+use laneway_core::command::{Command, RecoveryCommand};
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::slots::Split;

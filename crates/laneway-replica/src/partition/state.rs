@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use laneway_core::command::Command;
-use laneway_core::internal::state::{
+use laneway_core::reply::{Refusal, Reply, StoreChange};
+use laneway_core::state::{
     Clock, LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
-use laneway_core::reply::{Refusal, Reply, StoreChange};
 use laneway_core::time::WallTime;
 use laneway_storage::dedup::DedupKey;
 

@@ -4,9 +4,9 @@
 
 use laneway_core::command::{Ack, Command, Nack, NackContext};
 use laneway_core::controls::ControlCommand;
-use laneway_core::internal::jobs::SettlePart;
-use laneway_core::internal::{Intervention, LaneAction};
+use laneway_core::messages::settlement::SettlePart;
 use laneway_core::messages::{MessageCommand, SettleAction};
+use laneway_core::parking::{Intervention, LaneAction};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Ask;

@@ -6,7 +6,7 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use laneway_core::command::{Command, Sweep};
-use laneway_core::internal::state;
+use laneway_core::state;
 use laneway_core::time::LeaseTime;
 use ractor::MessagingErr;
 use ractor::concurrency::JoinHandle;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::LaneOffsets;
+use laneway_core::lane_offsets::LaneOffsets;
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
 use laneway_raft::scan_blocking;

@@ -11,9 +11,9 @@ use laneway_storage::{FileError, failpoint};
 
 use super::Replicas;
 use super::hosting::on_disk;
-use crate::internal::report_error;
 use crate::open_error::OpenError;
 use crate::replica::Stage;
+use crate::tasks::report_error;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
-use laneway_core::internal::QueuePool;
+use laneway_core::partition::QueuePool;
 use laneway_raft::Peers;
 use laneway_storage::rows::RowStore;
 use laneway_storage::wal::Wal;
@@ -15,7 +15,6 @@ use super::{Replicas, hosting};
 use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
 use crate::hold::Hold;
-use crate::internal::{ReplicaTask, StartTask, Supervise};
 use crate::maintenance::{Disk, Maintenance, Work};
 use crate::memory::MemoryAccount;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
@@ -28,6 +27,7 @@ use crate::seams::Seams;
 use crate::supervisor::{
     ACTOR_STOP_WAIT, AnyReplica, NodeSupervisor, SupervisorMsg, announce_shutdown, start,
 };
+use crate::tasks::{ReplicaTask, StartTask, Supervise};
 
 /// An opened data directory and the options to run it with.
 #[derive(Debug)]

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use laneway_core::settings::GroupStart;
 use laneway_http::{HttpConfig, Origin};
-use laneway_node::internal::NodeConfig;
 use laneway_node::memory::ProcessLimit;
-use laneway_node::{FeatureLevel, NodeLimits, NodeSettings, PeerNetOptions, RaftOptions, StorageOptions};
+use laneway_node::{
+    FeatureLevel, NodeConfig, NodeLimits, NodeSettings, PeerNetOptions, RaftOptions, StorageOptions,
+};
 use laneway_webhook::AddressPolicy;
 
 use super::check::{Checker, quoted};

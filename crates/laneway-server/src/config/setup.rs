@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use laneway_archive::ArchiveSettings;
 use laneway_client::Downloader;
 use laneway_http::HttpConfig;
+use laneway_node::NodeConfig;
 use laneway_node::access::MasterKey;
-use laneway_node::internal::NodeConfig;
 
 use super::check::{self, Checker, quoted};
 use super::raw::{RawClusterFile, RawNodeFile, RawTracing};

@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use laneway_tyo::internal::BUFFERS_BYTES_MIN;
-use laneway_tyo::{ACK_TIMEOUT_RANGE, AuthSettings, Options};
+use laneway_tyo::{ACK_TIMEOUT_RANGE, AuthSettings, BUFFERS_BYTES_MIN, Options};
 
 use super::check::{Checker, count, quoted};
 use super::raw::RawTyo;

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use laneway_client::{Client, ClientError};
 use laneway_node::backup::{self, BackupSummary};
-use laneway_node::internal::OperationId;
+use laneway_node::cluster::OperationId;
 use serde_json::{Map, json};
 use tokio::signal::unix::{SignalKind, signal};
 

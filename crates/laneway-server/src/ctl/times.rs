@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub(super) use laneway_node::internal::times::Purpose;
-use laneway_node::internal::times::{self, TimeOrAge};
 use laneway_node::messages::WallTime;
+pub(super) use laneway_node::times::Purpose;
+use laneway_node::times::{self, TimeOrAge};
 
 /// The end of the year 9999, after which RFC 3339 has no times.
 const TIME_MAX: WallTime = WallTime(253_402_300_799_999_999);

@@ -7,8 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
-use laneway_node::internal::reserve_address;
-use laneway_node::{PARTITIONS_DEFAULT, Resident};
+use laneway_node::{PARTITIONS_DEFAULT, Resident, reserve_address};
 
 use super::{DEV_NODES_MAX, DevNodes};
 use crate::config::raw::RawClusterFile;

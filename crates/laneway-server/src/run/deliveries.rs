@@ -6,7 +6,7 @@ use std::time::Duration;
 use laneway_node::Node;
 use laneway_node::budget::ResponseBudget;
 use laneway_node::memory::MemoryKind;
-use laneway_topics::internal as topics;
+use laneway_topics as topics;
 
 use crate::config::Setup;
 use crate::config::values::listen_address;
@@ -30,7 +30,7 @@ impl Deliveries {
         setup.http.shared_responses = Some(budget.clone());
         let budget = budget.charged_to(node.memory(), MemoryKind::Deliveries);
         let shutdown_timeout = setup.http.shutdown_timeout;
-        let options = laneway_webhook::internal::Options {
+        let options = laneway_webhook::Options {
             policy: setup.http.webhook_addresses.clone(),
             requests_max,
             budget: budget.clone(),

@@ -1,6 +1,6 @@
 //! Divides the open file limit among everything that opens sockets, so that storage always has its files.
 
-use laneway_webhook::internal::REQUESTS_MAX;
+use laneway_webhook::REQUESTS_MAX;
 
 /// Files of storage, peer connections and the process itself.
 const OWN_FILES: usize = 1_000;

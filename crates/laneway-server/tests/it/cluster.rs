@@ -5,7 +5,7 @@ use std::path::Path;
 
 use laneway_core::time::WallTime;
 use laneway_node::access::{MasterKey, bootstrap_token};
-use laneway_node::internal::test_util::TestCluster;
+use laneway_node::test_util::TestCluster;
 use laneway_node::{FeatureLevel, NodeSettings};
 use laneway_rig::{ClusterOptions, MASTER_KEY_BYTE};
 use serde_json::{Value, json};

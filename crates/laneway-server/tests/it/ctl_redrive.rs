@@ -1,8 +1,8 @@
 //! `laneway ctl queues redrive` never drops a message unasked.
 
 use laneway_http::{HttpConfig, Listener, serve_gateway};
-use laneway_node::internal::test_util::one_partition;
 use laneway_node::messages::{DEFAULT_PROJECT, NewQueue, QueuePatch};
+use laneway_node::test_util::one_partition;
 use laneway_node::{Node, NodeConfig, NodeSettings};
 use serde_json::Value;
 use tokio::net::TcpListener;

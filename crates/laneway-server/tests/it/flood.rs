@@ -31,7 +31,7 @@ fn every_route_and_action_declares_what_it_charges() {
         names.insert(name);
     }
     names.extend(laneway_http::aws_actions().map(|(service, action)| format!("{service} {action}")));
-    names.extend(laneway_tyo::internal::EVENTS.map(|event| format!("tyo {event}")));
+    names.extend(laneway_tyo::EVENTS.map(|event| format!("tyo {event}")));
     let declared: BTreeSet<_> = table
         .declarations
         .iter()

@@ -6,9 +6,9 @@
 
 use laneway_core::command::{NackContext, Trim};
 use laneway_core::controls::{ControlCommand, Expiries, Failures, LastNack, REASON_EXPIRED};
+use laneway_core::history::HistoryCommand;
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::history::HistoryCommand;
-use laneway_core::internal::{Correction, Intervened, Intervention, LaneAction, Parked, Parking};
+use laneway_core::parking::{Correction, Intervened, Intervention, LaneAction, Parked, Parking};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;

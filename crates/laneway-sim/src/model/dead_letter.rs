@@ -1,8 +1,7 @@
 //! Replay and deletion of dead letters.
 
-use laneway_core::command::{DeleteDeadLetter, ReplayDeadLetter};
+use laneway_core::command::{DeleteDeadLetter, FinishRedirect, ReplayDeadLetter};
 use laneway_core::ids::{DeadLetterId, LaneId, Offset};
-use laneway_core::internal::FinishRedirect;
 use laneway_core::reply::{DeadLetter, Refusal, Replayed, Reply, StoreChange};
 
 use super::{Answer, Group, Lane, Model};

@@ -3,8 +3,8 @@
 //! Not modelled: attempt numbers, classes and stack traces, the truncation of errors, and the limit for a
 //! queue.
 
+use laneway_core::history::{Cause, HistoryKey};
 use laneway_core::ids::{DeadLetterId, Offset};
-use laneway_core::internal::history::{Cause, HistoryKey};
 use laneway_core::messages::SettleAction;
 use laneway_core::partition::PartitionMachine;
 use laneway_core::time::WallTime;

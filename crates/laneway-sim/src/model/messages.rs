@@ -25,9 +25,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use laneway_core::ids::{BundleId, CatalogVersion, LaneId, Offset, QueueId, Slot};
-use laneway_core::internal::controls::{ControlItem, ControlState};
-use laneway_core::internal::jobs::{JobEnd, JobId, JobRetry, Keep};
-use laneway_core::internal::workflows::{Workflow, WorkflowId};
+use laneway_core::messages::controls::{ControlItem, ControlState};
+use laneway_core::messages::jobs::{JobEnd, JobId, JobRetry, Keep};
+use laneway_core::messages::workflows::{Workflow, WorkflowId};
 use laneway_core::messages::{
     Age, DeliveryState, ExpiredPrefix, LaneName, MessageCommand, MessageReply, Operation, Position, Queue,
     Receipt, Rejection, SendBatch, Sent,

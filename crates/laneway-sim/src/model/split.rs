@@ -3,11 +3,11 @@
 use laneway_core::command::{Bundle, Command, Push};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{DeadLetterId, LaneId, Slot};
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::state::{MessagePart, StateCommand, Transaction};
+use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::{MessageCommand, Operation, Receipt};
 use laneway_core::reply::StoreChange;
 use laneway_core::slots::{SlotTable, Split, SplitReply};
+use laneway_core::state::{MessagePart, StateCommand, Transaction};
 
 use super::Model;
 

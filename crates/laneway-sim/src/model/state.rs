@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use laneway_core::command::{Bundle, Command, FinishBundle};
 use laneway_core::ids::{BundleId, Offset, QueueId, Slot};
-use laneway_core::internal::state::{
+use laneway_core::reply::{Bundled, Outcome, Reply, StoreChange};
+use laneway_core::state::{
     Action, Clock, Decimal, Key, Kind, LaneWork, MessagePart, NewValue, OpResult, Operation, Permit,
     Postponed, Record, RecordId, Rejection, StateCommand, StateReply, Transaction, Value, Verdict,
     value_lane,
 };
-use laneway_core::reply::{Bundled, Outcome, Reply, StoreChange};
 use laneway_core::time::WallTime;
 
 use super::messages::Lockstep;

@@ -19,9 +19,8 @@ use laneway_node::{
 use laneway_storage::rows::{RowStore, VfsRowStore};
 use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{Wal, WalOpenError, WalRecovery};
-use laneway_topics::internal::{self as topics, Dispatcher, Topics};
-use laneway_webhook::AddressPolicy;
-use laneway_webhook::internal::{self as webhooks, Outbound};
+use laneway_topics::{self as topics, Dispatcher, Topics};
+use laneway_webhook::{self as webhooks, AddressPolicy, Outbound};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
-use laneway_node::internal::PipelineFaults;
+use laneway_node::PipelineFaults;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

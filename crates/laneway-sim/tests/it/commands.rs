@@ -2,7 +2,7 @@
 
 use laneway_core::command::AckStatus;
 use laneway_core::controls::Controls;
-use laneway_core::internal::LaneAction;
+use laneway_core::parking::LaneAction;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;

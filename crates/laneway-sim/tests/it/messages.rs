@@ -13,8 +13,8 @@ mod workflows;
 use std::collections::BTreeSet;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::AppendError;
-use laneway_core::internal::workflows::WorkflowReply;
+use laneway_core::messages::jobs::AppendError;
+use laneway_core::messages::workflows::WorkflowReply;
 use laneway_core::messages::{MessageCommand, MessageReply, QueueType};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};

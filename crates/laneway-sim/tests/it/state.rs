@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use laneway_core::command::{Block, Bundle, Command, FinishBundle, PrepareBundle, RequestKey, WithNacks};
 use laneway_core::ids::{BundleId, LaneId, Offset, PartitionId};
-use laneway_core::internal::state::{
-    Action, Decimal, Key, Kind, LaneWork, NewValue, Operation, StateCommand, StatePart, StateReply,
-    Transaction, value_lane,
-};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::reply::{Reply, StoreChange};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::slots::Split;
+use laneway_core::state::{
+    Action, Decimal, Key, Kind, LaneWork, NewValue, Operation, StateCommand, StatePart, StateReply,
+    Transaction, value_lane,
+};
 use laneway_core::time::Stamps;
 use laneway_rig::cases;
 use laneway_sim::model::{Model, ModelLimits};

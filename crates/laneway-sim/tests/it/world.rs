@@ -5,15 +5,16 @@ use std::sync::LazyLock;
 
 use laneway_core::command::{
     Ack, AckItem, Block, Bundle, Claim, Command, DeleteDeadLetter, DeleteGroup, DeleteQueue, Extend,
-    FinishBundle, ForgetBundle, Nack, NackContext, PrepareBundle, Push, PushItem, PutQueue, ReclaimLanes,
-    RegisterGroup, ReleaseClaim, ReplayDeadLetter, RequestKey, Seek, SeekTo, Sweep, Trim, WithNacks,
+    FinishBundle, FinishRedirect, ForgetBundle, Nack, NackContext, PrepareBundle, Push, PushItem, PutQueue,
+    ReclaimLanes, RegisterGroup, ReleaseClaim, ReplayDeadLetter, RequestKey, Seek, SeekTo, Sweep, Trim,
+    WithNacks,
 };
 use laneway_core::controls::{ControlCommand, ControlsRow};
 use laneway_core::dump::{LaneDump, StateDump};
 use laneway_core::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot,
 };
-use laneway_core::internal::{FinishRedirect, Intervention, ParkingRow};
+use laneway_core::parking::{Intervention, ParkingRow};
 use laneway_core::reply::Reply;
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
 use laneway_core::time::{Stamps, WallTime};
@@ -103,7 +104,7 @@ impl World {
         for group in &GROUPS[..2] {
             commands.push(self.register(0, group, GroupStart::Beginning, Vec::new()));
         }
-        let enable = laneway_core::internal::history::HistoryCommand::Enable;
+        let enable = laneway_core::history::HistoryCommand::Enable;
         commands.push(Command::Controls(ControlCommand::History(enable)));
         commands
     }

@@ -10,8 +10,8 @@ use std::cell::RefCell;
 
 use bytes::{Buf, Bytes};
 use laneway_core::command::{Block, Bundle, Command, Entry, WithNacks};
-use laneway_core::internal::state::{LaneWork, StateCommand, Transaction};
 use laneway_core::slots::Split;
+use laneway_core::state::{LaneWork, StateCommand, Transaction};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use super::{DecodeError, decode_from, encode_into};

@@ -5,7 +5,7 @@ use laneway_core::command::{
     Block, Claim, Command, Entry, Push, PushItem, RegisterGroup, RegisterGroupV2, Seek, SeekTo,
 };
 use laneway_core::ids::{CatalogVersion, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot};
-use laneway_core::internal::LaneOffsets;
+use laneway_core::lane_offsets::LaneOffsets;
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::{ControlItem, ControlOp, PurgeWaiting};
-use laneway_core::internal::jobs::*;
+use laneway_core::messages::controls::{ControlItem, ControlOp, PurgeWaiting};
+use laneway_core::messages::jobs::*;
 use laneway_core::messages::*;
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};

@@ -1,6 +1,7 @@
 //! The stored forms of a group's pause, limit and purge.
 
-use laneway_core::internal::controls::{ControlOp, Limit, PurgeWaiting, Rate};
+use laneway_core::messages::controls::{ControlOp, PurgeWaiting};
+use laneway_core::messages::limits::{Limit, Rate};
 use laneway_core::messages::{Position, QueuePatch};
 use laneway_core::time::WallTime;
 use laneway_storage::codec::{decode, encode};

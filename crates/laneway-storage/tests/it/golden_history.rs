@@ -2,10 +2,8 @@
 
 use laneway_core::command::{Command, Entry};
 use laneway_core::controls::{ControlCommand, ControlKey, ControlRow};
+use laneway_core::history::{Attempt, Cause, Details, Failure, History, HistoryCommand, HistoryKey};
 use laneway_core::ids::{DeadLetterId, LaneId, LeaseId, Offset, QueueId};
-use laneway_core::internal::history::{
-    Attempt, Cause, Details, Failure, History, HistoryCommand, HistoryKey,
-};
 use laneway_core::messages::{Position, Receipt};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{Stamps, WallTime};

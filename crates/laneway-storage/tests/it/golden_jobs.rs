@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, MessageId, Offset, PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::*;
+use laneway_core::messages::controls::*;
+use laneway_core::messages::limits::*;
 use laneway_core::messages::*;
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};

@@ -2,8 +2,8 @@
 
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{Offset, QueueId, Slot};
-use laneway_core::internal::jobs::*;
-use laneway_core::internal::workflows::*;
+use laneway_core::messages::jobs::*;
+use laneway_core::messages::workflows::*;
 use laneway_core::messages::{MessageCommand, MessageKey, MessageRow};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{Stamps, WallTime};

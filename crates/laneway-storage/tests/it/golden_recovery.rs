@@ -1,9 +1,9 @@
 //! The commands that a recovery adds to the logs.
 
 use laneway_core::catalog::{CatalogCommand, CatalogEntry};
+use laneway_core::command::RecoveryCommand::{AdoptSplit, SkipIds, UnblockSplit};
 use laneway_core::command::{Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, PartitionId, QueueId};
-use laneway_core::internal::RecoveryCommand::{AdoptSplit, SkipIds, UnblockSplit};
 use laneway_core::messages::{MessageCommand, Operation, Position, ResourceId};
 use laneway_core::slots::Split;
 use laneway_core::time::Stamps;

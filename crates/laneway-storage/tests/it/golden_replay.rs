@@ -1,9 +1,8 @@
 //! The stored forms of a replay to one consumer group, and of the end of a redirected replay.
 
 use bytes::Bytes;
-use laneway_core::command::{Block, Command, Entry, ReplayDeadLetter, RequestKey};
+use laneway_core::command::{Block, Command, Entry, FinishRedirect, ReplayDeadLetter, RequestKey};
 use laneway_core::ids::{DeadLetterId, LaneId, Offset};
-use laneway_core::internal::FinishRedirect;
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{Stamps, WallTime};
 use laneway_storage::codec::{decode, decode_entry, encode, encode_entry};

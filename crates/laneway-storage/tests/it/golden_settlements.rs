@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use laneway_core::command::Block;
+use laneway_core::history::Details;
 use laneway_core::ids::{LaneId, Offset, QueueId};
-use laneway_core::internal::controls::{ControlOp, MovedKey};
-use laneway_core::internal::history::Details;
-use laneway_core::internal::jobs::*;
+use laneway_core::messages::controls::{ControlOp, MovedKey};
+use laneway_core::messages::jobs::*;
+use laneway_core::messages::settlement::*;
 use laneway_core::messages::*;
 use laneway_core::rows::{Row, RowKey};
 use laneway_storage::codec::{decode, encode};

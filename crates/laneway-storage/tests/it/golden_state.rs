@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Bundle, Command, Entry, PrepareBundle, RequestKey, WithNacks};
 use laneway_core::ids::{BundleId, LaneId, LeaseId, Offset, PartitionId, QueueId};
-use laneway_core::internal::state::*;
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};
+use laneway_core::state::*;
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 use laneway_storage::codec::{decode, decode_entry, encode, encode_entry};
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::command::{Block, Bundle, Command, Entry, PrepareBundle, WithNacks};
 use laneway_core::ids::{BundleId, CatalogVersion, PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::ControlItem;
-use laneway_core::internal::jobs::Keep;
-use laneway_core::internal::state::{LaneWork, MessagePart, StateCommand, StatePart, Transaction};
+use laneway_core::messages::controls::ControlItem;
+use laneway_core::messages::jobs::Keep;
 use laneway_core::messages::*;
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::reply::Reply;
 use laneway_core::rows::{Row, RowKey};
+use laneway_core::state::{LaneWork, MessagePart, StateCommand, StatePart, Transaction};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 use laneway_storage::codec::{decode, decode_entry, encode, encode_entry};
 

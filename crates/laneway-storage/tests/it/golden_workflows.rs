@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, MessageId, Offset, QueueId, Slot};
-use laneway_core::internal::controls::{ControlItem, ControlOp, LaneChoice};
-use laneway_core::internal::jobs::*;
-use laneway_core::internal::workflows::*;
+use laneway_core::messages::controls::{ControlItem, ControlOp, LaneChoice};
+use laneway_core::messages::jobs::*;
+use laneway_core::messages::workflows::*;
 use laneway_core::messages::*;
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use laneway_node::internal::Buffer;
+use laneway_node::Buffer;
 use tokio::time::{Instant, sleep};
 
 use super::{ROOM_POLL, Session};

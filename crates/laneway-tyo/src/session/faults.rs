@@ -1,7 +1,7 @@
 //! Injects the faults of `laneway dev` around PRODUCE and ACK.
 
 use laneway_node::dev::RequestKind;
-use laneway_node::internal::{DataAck, DataRequest};
+use laneway_node::{DataAck, DataRequest};
 
 use super::{Event, Session};
 use crate::delivery::Command;

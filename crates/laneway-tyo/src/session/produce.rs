@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_node::internal::runtime::release_memory;
 use laneway_node::messages::{BATCH_MESSAGES_MAX, ErrorCode, NewMessage};
+use laneway_node::runtime::release_memory;
 use serde_json::value::RawValue;
 use socketioxide::extract::AckSender;
 

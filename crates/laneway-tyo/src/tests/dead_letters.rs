@@ -2,8 +2,8 @@
 
 use laneway_node::access::{AuditFilter, Principal};
 use laneway_node::controls::{Action, Filter, NewTask};
+use laneway_node::dead_letters::TaskOptions;
 use laneway_node::inspect::Scope;
-use laneway_node::internal::TaskOptions;
 
 use super::*;
 

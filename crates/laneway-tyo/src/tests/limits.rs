@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use laneway_node::memory::{MemoryAccount, MemoryKind};
 use laneway_node::messages::{ErrorCode, ReceiveRequest};
 
-use laneway_node::internal::test_util::{advance, until};
+use laneway_node::test_util::{advance, until};
 
 use super::socket::http;
 use super::*;

@@ -3,11 +3,10 @@
 use std::path::Path;
 
 use laneway_node::access::MasterKey;
-use laneway_node::internal::test_util;
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, QueueRef, QueueType, ResourceId,
 };
-use laneway_node::{Node, NodeConfig, NodeSettings};
+use laneway_node::{Node, NodeConfig, NodeSettings, test_util};
 
 use super::receiver::Receiver;
 use super::{allow_loopback, eventually};

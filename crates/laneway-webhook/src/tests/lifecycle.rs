@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use laneway_node::internal::test_util::TestCluster;
 use laneway_node::messages::ErrorCode;
+use laneway_node::test_util::TestCluster;
 
 use super::broker::{Broker, SECRET, options, settings, text, to};
 use super::receiver::Receiver;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_node::budget::Charge;
-use laneway_node::internal::consumer::Outcome;
+use laneway_node::messages::consumer::Outcome;
 use laneway_node::messages::{QueueRef, ReceivedMessage, SettleAction};
 use laneway_node::spans::Stage;
 use tokio::time::{Instant, timeout};

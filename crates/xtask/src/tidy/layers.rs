@@ -45,7 +45,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["dead_letters", "schedules"],
             &["controls", "inspect"],
             &["node"],
-            &["internal"],
+            &["test_util"],
         ],
     ),
     (

@@ -3,8 +3,8 @@
 use laneway_archive::{ArchiveSettings, Archiver, MemoryStore};
 use laneway_core::ids::PartitionId;
 use laneway_node::NodeSettings;
-use laneway_node::internal::archive::ArchiveState;
-use laneway_node::internal::test_util::{TestCluster, advance, until};
+use laneway_node::backup::archive::ArchiveState;
+use laneway_node::test_util::{TestCluster, advance, until};
 use laneway_storage::vfs::SimVfs;
 use tokio::time::Instant;
 

@@ -9,9 +9,8 @@ use futures_util::future::BoxFuture;
 use laneway_archive::MemoryStore;
 use laneway_archive::restore::restore;
 use laneway_core::ids::PartitionId;
-use laneway_node::Node;
-use laneway_node::internal::PipelineFaults;
-use laneway_node::internal::test_util::eventually;
+use laneway_node::test_util::eventually;
+use laneway_node::{Node, PipelineFaults};
 use laneway_storage::vfs::{SimVfs, Vfs};
 use tokio::sync::Notify;
 

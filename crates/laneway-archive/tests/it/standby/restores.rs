@@ -6,7 +6,7 @@ use std::time::Duration;
 use laneway_archive::restore::restore;
 use laneway_archive::{ArchiveSettings, Archiver, Error, Fault, MemoryStore, Operation, Store};
 use laneway_core::time::WallTime;
-use laneway_node::internal::test_util::eventually;
+use laneway_node::test_util::eventually;
 use laneway_storage::vfs::SimVfs;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

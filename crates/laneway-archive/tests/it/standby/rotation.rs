@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_archive::restore::restore;
 use laneway_archive::{ArchiveSettings, Archiver, Chain, Error, Key, MemoryStore};
-use laneway_node::internal::follower::Target;
-use laneway_node::internal::jobs::JobId;
-use laneway_node::internal::test_util::eventually;
-use laneway_node::internal::{Flag, Outgoing};
+use laneway_core::messages::Flag;
+use laneway_core::messages::jobs::JobId;
+use laneway_node::follower::Target;
 use laneway_node::messages::{
-    DEFAULT_PROJECT, NewMessage, NewQueue, QueueRef, ReceiveRequest, SettleAction, SettleRequest,
+    DEFAULT_PROJECT, NewMessage, NewQueue, Outgoing, QueueRef, ReceiveRequest, SettleAction, SettleRequest,
 };
+use laneway_node::test_util::eventually;
 use laneway_node::{EncryptionKey, ErrorClass, Node};
 use laneway_storage::vfs::SimVfs;
 use tokio::time::sleep;
@@ -70,9 +70,7 @@ async fn finish_job(node: &Node) {
         .settle(
             &queue,
             SettleRequest {
-                extras: vec![laneway_node::internal::jobs::Extras::of_value(Some(
-                    "result".into(),
-                ))],
+                extras: vec![laneway_node::messages::Extras::of_value(Some("result".into()))],
                 ..ack
             },
             None,

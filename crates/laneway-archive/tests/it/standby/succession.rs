@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use laneway_archive::{ArchiveSettings, Archiver, Fault, MemoryStore};
 use laneway_core::ids::PartitionId;
-use laneway_node::internal::test_util::until;
+use laneway_node::test_util::until;
 use laneway_storage::vfs::SimVfs;
 use tokio::time::Instant;
 

@@ -5,7 +5,8 @@ use super::super::{LaneScan, LoadError, Visit};
 use super::checkpoint::{cut, restore};
 use super::split::{SPLIT, fork};
 use super::*;
-use crate::internal::{LaneOffsets, LaneSizes};
+use crate::lane_offsets::LaneOffsets;
+use crate::partition::LaneSizes;
 use crate::rows::{Row, RowKey};
 
 /// Names of different lengths whose lanes share packs.

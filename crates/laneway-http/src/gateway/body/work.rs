@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use laneway_node::internal::runtime::release_memory;
 use laneway_node::memory::{Class, Peak, Size};
+use laneway_node::runtime::release_memory;
 use laneway_wire::limits::ITEMS_MAX;
 use tokio::time::{Instant, sleep};
 

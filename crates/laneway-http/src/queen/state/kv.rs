@@ -10,7 +10,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use laneway_node::TransactRequest;
 use laneway_node::access::Principal;
-use laneway_node::internal::state::{Aborted, StateRequest, StateResult};
+use laneway_node::transactions::{Aborted, StateRequest, StateResult};
 use laneway_wire::state::{KV_OPERATIONS_MAX, KvOperation, KvPrecondition};
 
 pub(super) use self::request::{KV, KvCall, Prefix};

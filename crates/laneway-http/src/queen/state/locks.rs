@@ -6,9 +6,9 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
-use laneway_core::internal::state::{Action, Key, LOCK_NAMESPACE, Value, Verdict};
+use laneway_core::state::{Action, Key, LOCK_NAMESPACE, Value, Verdict};
 use laneway_node::access::Permission;
-use laneway_node::internal::state::{Fetch, Found, StateResult};
+use laneway_node::transactions::{Fetch, Found, StateResult};
 use laneway_wire::state::*;
 
 use super::{Api, op, position_of, run, ttl_seconds};

@@ -4,8 +4,8 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use laneway_core::ids::UuidText;
-use laneway_core::internal::state::Kind;
-use laneway_node::internal::state::{Listing, Query, StateSummary};
+use laneway_core::state::Kind;
+use laneway_node::state::{Listing, Query, StateSummary};
 use laneway_wire::state::{KvOperation, StateScope, StateTotals, StreamDeleted, StreamQuery};
 
 use super::kv::{KV, Prefix, row};

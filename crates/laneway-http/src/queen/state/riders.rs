@@ -7,7 +7,7 @@ use axum::response::Response;
 use laneway_core::ids::{BundleId, Offset};
 use laneway_core::settings::GroupStart;
 use laneway_node::access::{Permission, Principal};
-use laneway_node::internal::state::{StateRequest, StateResult};
+use laneway_node::transactions::{StateRequest, StateResult};
 use laneway_wire::TransactionRequest;
 use laneway_wire::limits::LANE_DEFAULT;
 use laneway_wire::state::{KvResult, POSITIONS_MAX, Position, StateOperationResult};

@@ -9,9 +9,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_core::ids::MessageId;
-use laneway_core::internal::state::{Action, Key, Kind, Value, Verdict};
+use laneway_core::state::{Action, Key, Kind, Value, Verdict};
 use laneway_node::access::{Permission, Principal};
-use laneway_node::internal::state::{Fetch, Found, StateOp, StateResult};
+use laneway_node::transactions::{Fetch, Found, StateOp, StateResult};
 use laneway_wire::state::{Results, TIMER_OPERATIONS_MAX, TimerPeek, TimerResult, TimerRow};
 
 use self::request::TIMERS;

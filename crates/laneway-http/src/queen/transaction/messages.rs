@@ -7,10 +7,9 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use laneway_node::PushItem;
 use laneway_node::access::{Denied, Principal};
-use laneway_node::internal::Controls;
-use laneway_node::internal::state::{MessageOp, MessageOpAction, MessageRollback};
 use laneway_node::messages::{
-    Attribute, DEFAULT_PROJECT, ErrorCode, NewMessage, Queue, QueueKey, QueueRef, SentMessage,
+    Attribute, Controls, DEFAULT_PROJECT, ErrorCode, MessageOp, MessageOpAction, MessageRollback, NewMessage,
+    Queue, QueueKey, QueueRef, SentMessage,
 };
 use laneway_wire::limits::LANE_DEFAULT;
 use laneway_wire::state::{

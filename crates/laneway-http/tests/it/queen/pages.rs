@@ -1,6 +1,6 @@
 //! Pages of listings are full, however large their rows are.
 
-use laneway_node::internal::DeadLetterScope;
+use laneway_node::dead_letters::DeadLetterScope;
 use laneway_node::{DeadLetterFilter, DeadLetterRef, Node, TraceFilter};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! A request that is retried with its id after a split gets its first response.
 
-use laneway_node::internal::test_util::grow;
+use laneway_node::test_util::grow;
 use serde_json::{Value, json};
 
 use super::start;

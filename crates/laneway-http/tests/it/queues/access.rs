@@ -2,7 +2,7 @@
 
 use laneway_node::Node;
 use laneway_node::access::{AuditAction, KeySpec, Principal};
-use laneway_node::internal::test_util::eventually;
+use laneway_node::test_util::eventually;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Listing, pausing, limiting and purging the groups of a standard queue.
 
-use laneway_node::internal::UNTIL_RESUMED;
+use laneway_core::messages::UNTIL_RESUMED;
 use laneway_node::messages::{QueuePatch, QueueRef};
 
 use super::*;

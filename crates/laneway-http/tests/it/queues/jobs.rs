@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use laneway_node::EncryptionKey;
-use laneway_node::internal::test_util::eventually;
+use laneway_node::test_util::eventually;
 use tokio::time::Instant;
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_node::internal::test_util::{TestCluster, empty_disk, eventually, until};
+use laneway_node::test_util::{TestCluster, empty_disk, eventually, until};
 use laneway_node::{ClusterChange, FeatureLevel, NodeSettings};
 
 use super::*;

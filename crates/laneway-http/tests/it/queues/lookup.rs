@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use laneway_node::EncryptionKey;
-use laneway_node::internal::test_util::eventually;
 use laneway_node::messages::{DEFAULT_PROJECT, QueuePatch, QueueRef};
+use laneway_node::test_util::eventually;
 use serde_json::{Value, json};
 
 use super::{

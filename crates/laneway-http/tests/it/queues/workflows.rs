@@ -519,7 +519,7 @@ async fn every_route_holds_a_key_to_its_project_and_to_all_queues_involved() {
             .json();
         assert_eq!(page["workflows"].as_array().unwrap().len(), count);
     }
-    laneway_node::internal::test_util::eventually(async || {
+    laneway_node::test_util::eventually(async || {
         let trail = request(owner, "GET", "/v1/audit?action=peek&target=q1", none).await;
         trail.body.contains("progress of job").then_some(())
     })

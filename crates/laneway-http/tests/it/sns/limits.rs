@@ -1,8 +1,8 @@
 //! Topics at the limits of quotas, queues and memory.
 
 use futures_util::{StreamExt, stream};
-use laneway_node::internal::test_util::{advance, eventually};
 use laneway_node::memory::MemoryKind;
+use laneway_node::test_util::{advance, eventually};
 use laneway_node::{Node, NodeConfig, NodeSettings};
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use aws_sigv4::http_request::{SignatureLocation, SigningSettings};
 use laneway_node::access::{
     ApiKeyId, AuditAction, AuditFilter, KeySpec, MasterKey, Principal, initial_admin_token,
 };
-use laneway_node::internal::test_util::until;
+use laneway_node::test_util::until;
 
 use serde_json::json;
 

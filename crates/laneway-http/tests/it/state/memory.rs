@@ -2,8 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::join_all;
-use laneway_node::internal::test_util::{TestCluster, eventually};
 use laneway_node::memory::{MemoryAccount, MemoryKind};
+use laneway_node::test_util::{TestCluster, eventually};
 use laneway_node::{ClusterChange, FeatureLevel, NodeSettings};
 use serde_json::{Value, json};
 

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::catalog::CatalogEntry;
-use laneway_core::command::{Command, Entry};
+use laneway_core::command::{Command, Entry, RecoveryCommand};
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::RecoveryCommand;
 use laneway_core::time::Stamps;
-use laneway_raft::PeerCallError;
-use laneway_raft::internal::ForcedEntries;
+use laneway_raft::{ForcedEntries, PeerCallError};
 use laneway_replica::partition::Ask;
 use laneway_storage::codec::{self, Origin};
 use serde::{Deserialize, Serialize};

@@ -8,8 +8,9 @@ use laneway_core::ids::{LaneId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
-use laneway_replica::internal::{RetentionNote, report_request_error};
 use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running};
+use laneway_replica::retention_notes::RetentionNote;
+use laneway_replica::tasks::report_request_error;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{Offset, Slot};
-use laneway_core::internal::CORRECTION_BYTES_MAX;
+use laneway_core::parking::CORRECTION_BYTES_MAX;
 
 use super::Located;
 use crate::api::{ErrorClass, ErrorCode, RequestError};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{Append, AppendError, ListKind, MEMOS_MAX, OUTPUT_BYTES_MAX};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{Append, AppendError, ListKind, MEMOS_MAX, OUTPUT_BYTES_MAX};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation};
 use laneway_replica::Replicas;
 use laneway_storage::codec;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobId, ListKind, SenderId};
+use laneway_core::messages::jobs::{JobId, ListKind, SenderId};
 use laneway_raft::FeatureLevel;
 use laneway_replica::partition::ends::{EndWatch, change_id};
 use tokio::time::{sleep, timeout};

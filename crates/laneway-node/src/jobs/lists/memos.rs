@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{JobId, JobView, ListKind};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{JobId, JobView, ListKind};
 use laneway_core::messages::{MessageReply, Operation};
 
 use super::read::{ReadList, Whose};

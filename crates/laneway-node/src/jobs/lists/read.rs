@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, PartitionId, QueueId, Slot};
-use laneway_core::internal::jobs::{JobId, JobLists, ListKind};
 use laneway_core::messages::ReceiptError;
+use laneway_core::messages::jobs::{JobId, JobLists, ListKind};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::Stamps;
 use laneway_replica::Replicas;

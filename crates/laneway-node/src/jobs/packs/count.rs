@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{
+use laneway_core::messages::jobs::{
     JobFilter, JobState, PackFrame, PackId, PackQuery, PackView, QueueJobCounts, StateCounts,
 };
 use laneway_core::partition::MessageTables;

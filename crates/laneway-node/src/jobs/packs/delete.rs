@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, SLOTS, Slot};
-use laneway_core::internal::jobs::{
+use laneway_core::messages::jobs::{
     EntryKind, JobId, Label, PACK_ENTRIES_MAX, PackId, PackKey, PackQuery, PackView, PackedEntries,
     RecordFilter, RecordKind,
 };

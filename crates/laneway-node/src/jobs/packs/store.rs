@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::Offset;
-use laneway_core::internal::jobs::{
+use laneway_core::messages::MessageCommand;
+use laneway_core::messages::jobs::{
     JobId, JobView, NewRecordPack, PackEntry, PackId, PackPlan, PackPolicy, PackSource, PackView, PackWriter,
 };
-use laneway_core::internal::workflows::PartRecords;
-use laneway_core::messages::MessageCommand;
+use laneway_core::messages::workflows::PartRecords;
 use laneway_core::partition::MessageTables;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobId, JobKey};
 use laneway_core::messages::Position;
+use laneway_core::messages::jobs::{JobId, JobKey};
 use laneway_raft::{FeatureLevel, scan_blocking};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};

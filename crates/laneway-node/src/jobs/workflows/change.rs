@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId};
-use laneway_core::internal::workflows::{WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply};
+use laneway_core::messages::workflows::{WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::{MessageCommand, MessageReply, Rejection};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};

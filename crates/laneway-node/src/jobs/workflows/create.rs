@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use laneway_core::ids::{CatalogVersion, Slot};
-use laneway_core::internal::controls::{Due, Flag};
-use laneway_core::internal::jobs::{JobId, JobOptions, MEMBER_RECORD_BYTES, SenderId};
-use laneway_core::internal::workflows::{
+use laneway_core::messages::controls::Due;
+use laneway_core::messages::jobs::{JobId, JobOptions, MEMBER_RECORD_BYTES, SenderId};
+use laneway_core::messages::workflows::{
     NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId, WorkflowReply,
 };
-use laneway_core::messages::{MessageReply, Rejection};
+use laneway_core::messages::{Flag, MessageReply, Rejection};
 use laneway_raft::FeatureLevel;
 
 use super::change::ChangeWorkflow;

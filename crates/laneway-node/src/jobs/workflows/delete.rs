@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use laneway_core::ids::Slot;
-use laneway_core::internal::jobs::{
+use laneway_core::messages::MessageCommand;
+use laneway_core::messages::jobs::{
     DeleteRecords, EntryKind, Label, PackKey, PackView, PackedEntries, RecordFilter, RecordKind,
 };
-use laneway_core::internal::workflows::{BLOCK_JOBS, WorkflowId};
-use laneway_core::messages::MessageCommand;
+use laneway_core::messages::workflows::{BLOCK_JOBS, WorkflowId};
 use laneway_core::time::WallTime;
 
 use super::packed::decode_workflow;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobId, Label, PackQuery, PackScan};
-use laneway_core::internal::workflows::{Workflow, WorkflowId, WorkflowState};
+use laneway_core::messages::jobs::{JobId, Label, PackQuery, PackScan};
+use laneway_core::messages::workflows::{Workflow, WorkflowId, WorkflowState};
 use laneway_core::partition::MessageTables;
 use laneway_replica::Replicas;
 use parking_lot::{Mutex, MutexGuard};

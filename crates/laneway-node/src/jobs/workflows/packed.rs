@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use laneway_core::internal::jobs::{
+use laneway_core::messages::jobs::{
     EntryKind, JobState, Label, Listed, PackEntry, PackKey, PackScan, PackView, PackWriter,
 };
-use laneway_core::internal::workflows::{BLOCK_JOBS, PackedWorkflow, PartRecords, Workflow, WorkflowId};
+use laneway_core::messages::workflows::{BLOCK_JOBS, PackedWorkflow, PartRecords, Workflow, WorkflowId};
 use laneway_storage::codec;
 
 use super::read::SCAN_MAX;

@@ -2,8 +2,8 @@
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{JobState, JobView, PackKey, PackView};
-use laneway_core::internal::workflows::{PackedWorkflow, StepCounts, Workflow, WorkflowId, WorkflowState};
+use laneway_core::messages::jobs::{JobState, JobView, PackKey, PackView};
+use laneway_core::messages::workflows::{PackedWorkflow, StepCounts, Workflow, WorkflowId, WorkflowState};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
 use laneway_replica::Replicas;

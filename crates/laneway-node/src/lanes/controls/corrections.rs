@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use laneway_core::ids::LaneId;
-use laneway_core::internal::Correction;
+use laneway_core::parking::Correction;
 use laneway_core::reply::ClaimedLane;
 use laneway_replica::partition::{PartitionHandle, Running};
 use laneway_storage::payload::StoredMessage;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use laneway_core::command::{Command, ReleaseClaim};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{LaneId, LeaseId, Offset, PartitionId, QueueId, Slot};
-use laneway_core::internal::{Intervened, Intervention, LaneAction};
+use laneway_core::parking::{Intervened, Intervention, LaneAction};
 use laneway_core::reply::Reply;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, Running};

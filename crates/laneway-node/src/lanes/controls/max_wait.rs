@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use laneway_core::command::Command;
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{CatalogVersion, LaneId, Offset};
-use laneway_core::internal::{Intervention, LaneAction};
+use laneway_core::parking::{Intervention, LaneAction};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::{GroupStart, QueueRow};
 use laneway_core::time::WallTime;

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use laneway_core::command::{Command, RequestKey};
+use laneway_core::command::{Command, FinishRedirect, RequestKey};
 use laneway_core::ids::{DeadLetterId, PartitionId};
-use laneway_core::internal::FinishRedirect;
 use laneway_core::time::WallTime;
 use laneway_replica::partition::PartitionHandle;
 use laneway_replica::position::At;

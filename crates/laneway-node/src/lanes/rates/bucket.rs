@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use laneway_core::internal::controls::Rate;
+use laneway_core::messages::limits::Rate;
 use serde::{Deserialize, Serialize};
 
 /// A reservation ends after this long, so that a stalled pop or a dead gateway does not hold up the others.

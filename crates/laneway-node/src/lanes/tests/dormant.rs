@@ -8,7 +8,7 @@ use laneway_replica::options::NodeSettings;
 
 use super::*;
 use crate::api::{SeekRequest, SeekTarget};
-use crate::internal::test_util::{TestCluster, advance, eventually, grow, until};
+use crate::test_util::{TestCluster, advance, eventually, grow, until};
 
 const LANES: u64 = 8;
 

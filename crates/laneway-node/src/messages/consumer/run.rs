@@ -73,7 +73,8 @@ impl Consumer {
                 messages_max: if is_probe { 1 } else { credit.messages_max },
                 wait_seconds: Some(credit.wait_seconds),
                 visibility_seconds: Some(self.options.visibility.seconds()),
-                bytes_max: Some(credit.bytes_max), context: None
+                bytes_max: Some(credit.bytes_max),
+                context: None,
             };
             let Some((mut batch, charge)) = self.receive(request).await else {
                 if self.options.ends_when_idle && tasks.is_empty() {

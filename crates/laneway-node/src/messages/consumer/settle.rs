@@ -54,7 +54,8 @@ impl Consumer {
                 .map(|(receipt, action)| (receipt.to_string(), action.clone()));
             let request = SettleRequest {
                 receipts: receipts.collect(),
-                lenient: self.extends(), extras: Vec::new()
+                lenient: self.extends(),
+                extras: Vec::new(),
             };
             let results = Box::pin(self.messages.settle(&self.queue, request, None)).await;
             let failed = |error| vec![Err(SettleError::Failed(error)); pending.len()];

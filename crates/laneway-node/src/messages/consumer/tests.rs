@@ -9,8 +9,8 @@ use super::*;
 use crate::Node;
 use crate::background;
 use crate::budget::ResponseBudget;
-use crate::internal::test_util::lone_node;
 use crate::messages::{NewMessage, NewQueue, Queue, QueueRef, ReceiveRequest};
+use crate::test_util::lone_node;
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::{FencingToken, Grant};
-use laneway_core::internal::jobs::Recipient;
 use laneway_core::messages::Rejection;
+use laneway_core::messages::controls::{FencingToken, Grant};
+use laneway_core::messages::jobs::Recipient;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{CatalogVersion, QueueId};
-use laneway_core::internal::controls::{Limit, UNTIL_RESUMED};
-use laneway_core::messages::{AdminAction, QueueAction};
+use laneway_core::messages::limits::Limit;
+use laneway_core::messages::{AdminAction, QueueAction, UNTIL_RESUMED};
 
 use crate::api::RequestError;
 use crate::background::Next;

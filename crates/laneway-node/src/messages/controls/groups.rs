@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::GroupShare;
+use laneway_core::partition::GroupShare;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 

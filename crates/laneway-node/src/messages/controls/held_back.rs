@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use laneway_core::ids::{LaneId, PartitionId, QueueId};
-use laneway_core::internal::controls::PRIORITY_MAX;
 use laneway_core::messages::Position;
+use laneway_core::messages::controls::PRIORITY_MAX;
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use laneway_core::internal::controls::Due;
+use laneway_core::messages::controls::Due;
 use laneway_replica::clock::Clock;
 use parking_lot::Mutex;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{JobId, JobState, JobView};
 use laneway_core::messages::Position;
+use laneway_core::messages::jobs::{JobId, JobState, JobView};
 
 use crate::messages::Messages;
 use crate::messages::controls::status::Wait;

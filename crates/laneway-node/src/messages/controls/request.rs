@@ -1,8 +1,8 @@
 //! Checks a message's job controls, and turns on what they need in its queue.
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::{ControlOp, Due, Flag, PRIORITY_MAX};
-use laneway_core::messages::{AdminAction, Operation, QueueAction};
+use laneway_core::messages::controls::{ControlOp, Due, PRIORITY_MAX};
+use laneway_core::messages::{AdminAction, Flag, Operation, QueueAction};
 use laneway_replica::clock::Clock;
 use tokio::time::timeout_at;
 

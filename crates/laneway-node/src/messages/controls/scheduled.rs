@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::Owner;
-use laneway_core::internal::controls::{ControlOp, Due, RequeueTo, Unchanged, lane_group};
+use laneway_core::memory::Owner;
+use laneway_core::messages::controls::{ControlOp, Due, RequeueTo, Unchanged, lane_group};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position};
 use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;

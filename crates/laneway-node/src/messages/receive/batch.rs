@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::jobs::{Confirms, Recipient};
+use laneway_core::messages::jobs::{Confirms, Recipient};
 
 use crate::messages::controls::dispatch::{Outcome, Permit};
 use crate::messages::header::Header;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::{REDELIVERIES_MAX, YIELDS_MAX};
+use laneway_core::messages::{REDELIVERIES_MAX, YIELDS_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::messages::records::context::Delivered;

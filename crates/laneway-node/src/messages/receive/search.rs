@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::{PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::Flag;
+use laneway_core::messages::Flag;
 use laneway_replica::ready::{Consumer, ReadyKey};
 use tokio::time::{Instant, sleep};
 

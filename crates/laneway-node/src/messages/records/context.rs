@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry};
-use laneway_core::internal::workflows::WorkflowId;
 use laneway_core::messages::Received;
+use laneway_core::messages::jobs::{Attempt, AttemptEnd, JobId, JobRef, JobRetry};
+use laneway_core::messages::workflows::WorkflowId;
 use serde::{Deserialize, Serialize};
 
 use super::read::JobStatus;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::{NAME_BYTES_MAX, clipped};
+use laneway_core::messages::jobs::{NAME_BYTES_MAX, clipped};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -1,10 +1,10 @@
 //! Making unread and dead jobs dormant, and reading the attempts that this moves to disk.
 
-use laneway_core::internal::jobs::{
+use laneway_core::messages::MessageCommand;
+use laneway_core::messages::jobs::{
     DormantPolicy, JobId, JobRecord, JobView, NewAttempts, PackDormant, PastAttempts,
 };
-use laneway_core::internal::state::value_lane;
-use laneway_core::messages::MessageCommand;
+use laneway_core::state::value_lane;
 use laneway_replica::memory::policy::Level;
 use laneway_storage::codec::{self, DecodeError};
 

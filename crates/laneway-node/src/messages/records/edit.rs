@@ -1,9 +1,9 @@
 //! Giving a dead job's record the arguments of an edited replay.
 
 use bytes::Bytes;
-use laneway_core::internal::controls::MovedKey;
-use laneway_core::internal::jobs::EditedReplay;
 use laneway_core::messages::Transfer;
+use laneway_core::messages::controls::MovedKey;
+use laneway_core::messages::jobs::EditedReplay;
 use laneway_storage::codec;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Counts the failed attempts of one name, and finds their most frequent error.
 
-use laneway_core::internal::jobs::{ATTEMPT_ERROR_BYTES_MAX, clipped};
+use laneway_core::messages::jobs::{ATTEMPT_ERROR_BYTES_MAX, clipped};
 use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 

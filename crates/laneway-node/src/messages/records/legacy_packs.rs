@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use laneway_core::ids::Offset;
-use laneway_core::internal::jobs::{JobId, PackFrame};
-use laneway_core::internal::state::value_lane;
+use laneway_core::messages::jobs::{JobId, PackFrame};
+use laneway_core::state::value_lane;
 use laneway_storage::codec::{self, DecodeError};
 
 use super::read::{FullJob, JobStatus};
@@ -57,7 +57,7 @@ pub(super) fn unpack(
 #[cfg(test)]
 mod tests {
     use laneway_core::ids::{MessageId, QueueId};
-    use laneway_core::internal::jobs::{JobEnd, JobRecord, JobState, JobView, PackWriter};
+    use laneway_core::messages::jobs::{JobEnd, JobRecord, JobState, JobView, PackWriter};
     use laneway_core::time::WallTime;
 
     use super::*;
@@ -79,7 +79,7 @@ mod tests {
             progress: None,
             result: None,
             value_bytes: [0, 8],
-            start: laneway_core::internal::jobs::JobStart::default(),
+            start: laneway_core::messages::jobs::JobStart::default(),
             member: None,
             stored_attempts: None,
             sleep: None,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::jobs::JobState;
+use laneway_core::messages::jobs::JobState;
 use laneway_core::time::WallTime;
 use laneway_replica::partition::PartitionHandle;
 use laneway_replica::partition::ends::{EndedJob, FailedAttempt};

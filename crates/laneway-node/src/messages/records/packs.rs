@@ -1,7 +1,7 @@
 //! Reading jobs from record packs, outside the partition's actor.
 
 use bytes::Bytes;
-use laneway_core::internal::jobs::{
+use laneway_core::messages::jobs::{
     JobFilter, JobId, Listed, PackEntry, PackFrame, PackId, PackScan, PackView, ReadPack, find_entry,
 };
 use laneway_replica::partition::read_pack;

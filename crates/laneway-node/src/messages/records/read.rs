@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
-use laneway_core::internal::jobs::{JobDetails, JobId, JobRef, JobState, JobView, JobWait, Located, PackKey};
-use laneway_core::internal::state::value_lane;
-use laneway_core::internal::workflows::{WorkflowCommand, WorkflowRefusal};
+use laneway_core::messages::jobs::{JobDetails, JobId, JobRef, JobState, JobView, JobWait, Located, PackKey};
+use laneway_core::messages::workflows::{WorkflowCommand, WorkflowRefusal};
+use laneway_core::state::value_lane;
 use laneway_replica::Replicas;
 use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};

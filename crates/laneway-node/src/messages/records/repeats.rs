@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::Flag;
-use laneway_core::internal::jobs::{EntryKind, JobId, JobRef, PackKey};
+use laneway_core::messages::Flag;
+use laneway_core::messages::jobs::{EntryKind, JobId, JobRef, PackKey};
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};

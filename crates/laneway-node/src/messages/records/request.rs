@@ -1,7 +1,7 @@
 //! Checks what a sender asks of a job, and takes the job's details from its message.
 
-use laneway_core::internal::controls::Flag;
-use laneway_core::internal::jobs::{JobOptions, JobSpec, SenderId};
+use laneway_core::messages::Flag;
+use laneway_core::messages::jobs::{JobOptions, JobSpec, SenderId};
 use laneway_storage::codec;
 
 use crate::api::RequestError;

@@ -2,8 +2,8 @@
 //! the record again.
 
 use laneway_core::ids::QueueId;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{JobId, JobRetry, KEEP_SECONDS_DEFAULT, RestoredJob};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{JobId, JobRetry, KEEP_SECONDS_DEFAULT, RestoredJob};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use tracing::warn;

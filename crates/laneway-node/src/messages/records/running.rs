@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::internal::jobs::{JobId, JobView};
 use laneway_core::messages::ReceiptError;
+use laneway_core::messages::jobs::{JobId, JobView};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::command::Block;
+use laneway_core::history::Details;
 use laneway_core::ids::Offset;
-use laneway_core::internal::history::Details;
-use laneway_core::internal::jobs::{NackReason, SettlePart, Settlement};
+use laneway_core::messages::settlement::{NackReason, SettlePart, Settlement};
 use laneway_core::messages::{MessageReply, Settle};
 use laneway_storage::codec;
 
@@ -123,7 +123,8 @@ impl Messages {
             queue,
             request: &SettleRequest {
                 receipts: Vec::new(),
-                lenient: false, extras: Vec::new()
+                lenient: false,
+                extras: Vec::new(),
             },
             extras,
             replay_key: None,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, Due, Requeue, RequeueTo};
-use laneway_core::internal::jobs::{Sleep, SleepCopy, SleepError};
+use laneway_core::messages::controls::{ControlOp, Due, Requeue, RequeueTo};
+use laneway_core::messages::jobs::{Sleep, SleepCopy, SleepError};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position, Rejection};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};

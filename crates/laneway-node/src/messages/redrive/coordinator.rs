@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::OnExpired;
-use laneway_core::messages::{AdminAction, QueueAction};
+use laneway_core::messages::{AdminAction, OnExpired, QueueAction};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};

@@ -1,8 +1,7 @@
 //! Predicting what a redrive would move, skip and drop.
 
 use laneway_core::ids::{CatalogVersion, Offset, PartitionId, QueueId};
-use laneway_core::internal::OnExpired;
-use laneway_core::messages::{AdminError, Age, DeliveryState, Position};
+use laneway_core::messages::{AdminError, Age, DeliveryState, OnExpired, Position};
 use laneway_core::partition::{MessageTables, MessageView};
 use laneway_replica::Replicas;
 use laneway_storage::payload::{PayloadError, PayloadStore};

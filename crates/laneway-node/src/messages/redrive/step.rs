@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use futures_util::TryFutureExt;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
-use laneway_core::internal::OnExpired;
-use laneway_core::internal::controls::{ControlOp, standard_slot};
+use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::{
-    ActiveRedrive, Age, DeliveryState, FinishBatch, Import, Imported, MessageReply, Operation, Position,
-    RedriveCopy, Rejection,
+    ActiveRedrive, Age, DeliveryState, FinishBatch, Import, Imported, MessageReply, OnExpired, Operation,
+    Position, RedriveCopy, Rejection, standard_slot,
 };
 use laneway_core::partition::MessageTables;
 use laneway_replica::spans::{Span, Stage};

@@ -1,8 +1,8 @@
 //! How far a partition is from the limits that sticky sends would otherwise reach sooner than scattered ones.
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::controls::CONTROLLED_MAX;
-use laneway_core::internal::jobs::RECORDS_MAX;
+use laneway_core::messages::controls::CONTROLLED_MAX;
+use laneway_core::messages::jobs::RECORDS_MAX;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::internal::MessageAction;
 use laneway_core::messages::{DeliveryState, MessageReply, Operation, Position};
+use laneway_core::parking::MessageAction;
 use laneway_core::partition::MessageTables;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};

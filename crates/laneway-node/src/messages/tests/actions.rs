@@ -4,9 +4,11 @@ use laneway_core::ids::PartitionId;
 
 use super::*;
 use crate::access::Principal;
-use crate::internal::Outgoing;
-use crate::internal::jobs::{JobAction, JobFilter, JobSelection};
-use crate::internal::test_util::advance;
+use crate::jobs::actions::JobAction;
+use crate::jobs::select::JobSelection;
+use crate::messages::outgoing::Outgoing;
+use crate::test_util::advance;
+use laneway_core::messages::jobs::JobFilter;
 
 const JOBS: u32 = 20;
 

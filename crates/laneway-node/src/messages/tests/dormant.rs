@@ -5,7 +5,7 @@ use laneway_replica::memory::MemoryKind;
 use laneway_replica::options::NodeSettings;
 
 use super::*;
-use crate::internal::Outgoing;
+use crate::messages::outgoing::Outgoing;
 
 #[tokio::test(start_paused = true)]
 async fn a_full_node_makes_waiting_and_dead_jobs_dormant() {

@@ -1,7 +1,7 @@
 //! Moving dead letters that are older than their destination's retention.
 
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::OnExpired;
+use laneway_core::messages::OnExpired;
 
 use super::*;
 use crate::api::triage::{Action, LetterId};

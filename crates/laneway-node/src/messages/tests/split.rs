@@ -4,8 +4,8 @@ use laneway_core::ids::{PartitionId, Slot};
 
 use super::*;
 use crate::api;
-use crate::internal::test_util::grow;
 use crate::routing::{Confirm, RouteError};
+use crate::test_util::grow;
 
 #[tokio::test(start_paused = true)]
 async fn split_outdates_a_route_but_not_a_call_to_the_group() {

@@ -3,10 +3,15 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::internal::jobs::{Extras, JobState};
-use crate::internal::test_util::grow;
-use crate::internal::workflows::{StepRequest, When, WorkflowRequest};
-use crate::internal::{Delivered, Outgoing, ReceiveContext, ReceiveMode};
+use crate::jobs::workflows::create::{StepRequest, WorkflowRequest};
+use crate::messages::outgoing::Outgoing;
+use crate::messages::receive::ReceiveMode;
+use crate::messages::records::context::Delivered;
+use crate::messages::records::settling::Extras;
+use crate::test_util::grow;
+use crate::waiting::context::ReceiveContext;
+use laneway_core::messages::jobs::JobState;
+use laneway_core::messages::workflows::When;
 
 #[tokio::test(start_paused = true)]
 async fn progress_and_results_survive_a_split_and_end_a_wait() {

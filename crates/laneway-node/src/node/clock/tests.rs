@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use laneway_core::catalog::{Patch, SettingsPatch};
-use laneway_core::internal::controls::Due;
+use laneway_core::messages::controls::Due;
 use laneway_replica::clock::Clock;
 use laneway_replica::partition::PartitionHandle;
 use laneway_replica::seams::Seams;
@@ -12,9 +12,9 @@ use laneway_storage::vfs::{SimVfs, Vfs};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::clock_guard::{CLOCK_FILE, ClockGuard};
-use crate::internal::test_util::{TestCluster, eventually, one_partition};
 use crate::messages::outgoing::Outgoing;
 use crate::messages::{MessageId, NewQueue, QueueRef, ReceiveRequest, WallTime};
+use crate::test_util::{TestCluster, eventually, one_partition};
 use crate::{ConfigureRequest, Node, NodeConfig, NodeSettings, PushItem, PushRequest};
 
 const DAY_US: u64 = 86_400_000_000;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::command::Command;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::state::Clock;
+use laneway_core::state::Clock;
 use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, Running};

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 
 use laneway_core::ids::{PartitionId, Slot};
 
-use crate::internal::LeaderChange;
-use crate::internal::test_util::{TestCluster, advance, eventually};
+use crate::cluster::overrides::LeaderChange;
+use crate::test_util::{TestCluster, advance, eventually};
 use crate::{Node, PlacementChange, PushItem, PushRequest};
 
 async fn push(node: &Node, lanes: &[String]) {

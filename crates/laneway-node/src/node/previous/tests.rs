@@ -3,13 +3,13 @@ use std::fmt::Debug;
 use laneway_raft::FeatureLevel;
 
 use super::*;
-use crate::internal::test_util::{TestCluster, until};
 use crate::messages::outgoing::Outgoing;
 use crate::messages::receive::ReceiveMode;
 use crate::messages::{NewQueue, QueueRef, ReceiveRequest};
 use crate::node::verbs::tests::from_hex;
 use crate::routing::call::downcast;
 use crate::routing::{Verb, wire};
+use crate::test_util::{TestCluster, until};
 use crate::waiting::context::ReceiveContext;
 use crate::{Node, NodeSettings};
 

@@ -12,10 +12,10 @@ use laneway_storage::codec::push_frame;
 use super::*;
 use crate::NodeConfig;
 use crate::api::{ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
-use crate::internal::test_util::TestCluster;
 use crate::lanes::pop::{Claim, Delivered};
 use crate::routing::wire::*;
 use crate::routing::{AskError, AtNode, Body};
+use crate::test_util::TestCluster;
 
 fn push() -> PushAsk {
     let mut block = bytes::BytesMut::new();

@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use super::super::runner::{Driver, Leadership};
 use super::*;
-use crate::internal::Annotations;
-use crate::internal::test_util::{TestCluster, empty_disk, eventually, grow, options, simulated};
+use crate::lanes::annotations::Annotations;
 use crate::messages::{
     NewQueue, QueuePatch, QueueRef, QueueType, ReceiveRequest, SettleAction, SettleRequest,
 };
+use crate::test_util::{TestCluster, empty_disk, eventually, grow, options, simulated};
 use crate::{ClusterChange, ConfigureRequest, FetchRead, FetchRequest, Node};
 
 /// A wall clock that stands still until the test sets it, in seconds.

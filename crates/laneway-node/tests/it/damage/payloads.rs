@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
-use laneway_node::internal::state::{Fetch, StateOp, StateRequest, StateResult};
+use laneway_core::state::{Action, Key, Kind, NewValue, Operation};
+use laneway_node::transactions::{Fetch, StateOp, StateRequest, StateResult};
 use laneway_node::{ClusterChange, Node, NodeConfig, StartError, TransactRequest};
 use laneway_storage::vfs::RealVfs;
 

@@ -1,7 +1,8 @@
 //! Job controls: replacements, and limits while a partition is down.
 
 use laneway_core::ids::Slot;
-use laneway_node::internal::{Controls, Limit, Rate, Unique};
+use laneway_core::messages::limits::{Limit, Rate};
+use laneway_node::messages::{Controls, Unique};
 
 use super::*;
 

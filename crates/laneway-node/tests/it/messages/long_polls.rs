@@ -4,9 +4,10 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use laneway_core::internal::state::{Action, Decimal, Key, Kind, NewValue, Operation};
-use laneway_node::internal::Outgoing;
-use laneway_node::internal::state::{Fetch, KnownKey, StateOp, StateRequest};
+use laneway_core::state::{Action, Decimal, Key, Kind, NewValue, Operation};
+use laneway_node::messages::Outgoing;
+use laneway_node::state::KnownKey;
+use laneway_node::transactions::{Fetch, StateOp, StateRequest};
 use laneway_node::{PopRequest, TransactRequest};
 use tokio::time::Instant;
 

@@ -2,13 +2,14 @@
 
 use std::future::pending;
 
-use laneway_core::internal::RowKind;
+use laneway_core::memory::RowKind;
+use laneway_core::messages::Flag;
+use laneway_core::messages::jobs::{JobFilter, JobState, RecordFilter, RecordKind};
+use laneway_core::messages::workflows::{When, WorkflowId, WorkflowState};
 use laneway_node::RequestError;
-use laneway_node::internal::jobs::{Extras, JobFilter, JobState, JobStatus, RecordFilter, RecordKind};
-use laneway_node::internal::workflows::{
-    StepJob, StepRequest, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
-};
-use laneway_node::internal::{Flag, Outgoing, restore_on};
+use laneway_node::backup::restore_on;
+use laneway_node::jobs::workflows::{StepJob, StepRequest, WorkflowRequest, WorkflowStatus};
+use laneway_node::messages::{Extras, JobStatus, Outgoing};
 
 use super::*;
 use crate::test_util::{grow, until};

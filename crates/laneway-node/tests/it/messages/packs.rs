@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::ops::Range;
 
-use laneway_core::internal::RowKind;
+use laneway_core::memory::RowKind;
+use laneway_core::messages::jobs::{JobFilter, JobId, JobRef, JobState, RecordFilter, RecordKind};
 use laneway_node::access::Principal;
-use laneway_node::internal::jobs::{
-    JobFilter, JobId, JobRef, JobRequest, JobSelection, JobState, JobStatus, RecordFilter, RecordKind,
-};
-use laneway_node::internal::{Controls, Outgoing};
+use laneway_node::jobs::JobSelection;
+use laneway_node::messages::{Controls, JobRequest, JobStatus, Outgoing};
 use laneway_node::{ClusterChange, NodeConfig, RequestError};
 
 use super::*;

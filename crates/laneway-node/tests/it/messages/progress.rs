@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use laneway_node::internal::{Limit, Rate};
+use laneway_core::messages::limits::{Limit, Rate};
 
 use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use laneway_node::internal::Setting;
+use laneway_core::messages::Setting;
 use tokio::time::timeout;
 
 use super::*;

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use laneway_core::command::Block;
-use laneway_core::internal::state::{Action, Key, Kind, NewValue, Operation};
-use laneway_node::internal::jobs::{JobEnd, JobId};
-use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
-use laneway_node::internal::{Controls, Due, Outgoing};
+use laneway_core::messages::controls::Due;
+use laneway_core::messages::jobs::{JobEnd, JobId};
+use laneway_core::state::{Action, Key, Kind, NewValue, Operation};
 use laneway_node::memory::MemoryKind;
+use laneway_node::messages::{Controls, Outgoing};
+use laneway_node::transactions::{Fetch, StateOp, StateRequest};
 use laneway_node::{ClusterChange, FeatureLevel, NodeSettings, RequestError, TransactRequest};
 
 use super::*;

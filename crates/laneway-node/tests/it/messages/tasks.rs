@@ -6,8 +6,8 @@ use laneway_core::command::AckStatus;
 use laneway_node::PopRequest;
 use laneway_node::access::Principal;
 use laneway_node::controls::{Action, Filter, NewTask, Task, TaskStatus};
+use laneway_node::dead_letters::TaskOptions;
 use laneway_node::inspect::Scope;
-use laneway_node::internal::TaskOptions;
 use laneway_node::triage;
 use laneway_rig::cases;
 

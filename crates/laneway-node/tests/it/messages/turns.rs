@@ -4,8 +4,9 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use laneway_core::messages::limits::{Limit, Rate};
 use laneway_node::NodeConfig;
-use laneway_node::internal::{Controls, Limit, Rate};
+use laneway_node::messages::Controls;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;

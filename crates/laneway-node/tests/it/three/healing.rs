@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use laneway_core::ids::PartitionId;
 use laneway_node::PlacementChange;
-use laneway_node::internal::{restore_on, with_partial_reads};
+use laneway_node::backup::restore_on;
+use laneway_node::routing::with_partial_reads;
 
 use super::placement::{push_to_lane, until};
 use super::*;

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use laneway_core::ids::PartitionId;
 use laneway_node::PopRequest;
-use laneway_node::internal::{RecoveryReport, RecoverySource};
+use laneway_node::cluster::{RecoveryReport, RecoverySource};
 
 use super::placement::until;
 use super::*;

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 
 use crate::Replicas;
 use crate::error::RequestError;
-use crate::internal::PipelineFaults;
+use crate::faults::PipelineFaults;
 use crate::partition::{Ask, PartitionHandle, PushAsk, PushAskItem};
 use crate::snapshot::tests::small_wal_setup;
 

@@ -8,7 +8,7 @@ use laneway_client::wire::limits::{
     RETRY_LIMIT_MAX, SECONDS_MAX, SINK_HOLD_SECONDS, WAIT_MS_MAX,
 };
 use laneway_client::wire::queues::QueueSettings;
-use laneway_topics::internal::{FilterPolicy, Scope};
+use laneway_topics::{FilterPolicy, Scope};
 use serde::Deserialize;
 use serde_json::Value;
 

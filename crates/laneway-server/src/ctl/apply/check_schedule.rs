@@ -1,7 +1,7 @@
 //! Finds what the broker would reject in a schedule. Each message begins with the field that it is about.
 
 use laneway_client::wire::limits::NAMES_BYTES_MAX;
-use laneway_node::internal::schedules::check_cron;
+use laneway_node::schedules::check_cron;
 use serde_json::json;
 
 use super::check::{is_name, text_map};

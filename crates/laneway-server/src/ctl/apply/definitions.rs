@@ -11,7 +11,7 @@ use laneway_client::wire::queues::{QueueSettings, Rate, SubscriptionSpec, job_de
 use laneway_client::wire::schedules::ScheduleSpec;
 use laneway_client::wire::topics::{TopicRequest, TopicSubscriptionRequest};
 use laneway_client::wire::{Object, QueueOptionsPatch};
-use laneway_webhook::internal::redact_url;
+use laneway_webhook::redact_url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

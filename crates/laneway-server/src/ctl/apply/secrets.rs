@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use laneway_webhook::internal::SecretHeaders;
+use laneway_webhook::SecretHeaders;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 use laneway_client::Client;
 use laneway_client::wire::cluster_operations::{ClusterOperation, ClusterOperations};
-use laneway_node::internal::OperationId;
+use laneway_node::cluster::OperationId;
 
 use crate::ctl::shown;
 use crate::ctl::table::{Table, masked};

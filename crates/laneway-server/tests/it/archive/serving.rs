@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::{Duration, SystemTime};
 
-use laneway_node::internal::archive::Fence;
+use laneway_node::backup::archive::Fence;
 use laneway_rig::{free_port, wait_for};
 use serde_json::json;
 

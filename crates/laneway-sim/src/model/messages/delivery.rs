@@ -1,8 +1,8 @@
 //! Receives, and the ways in which a delivery ends.
 
-use laneway_core::internal::controls::Grant;
-use laneway_core::internal::jobs::{JobEnd, JobRetry};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
+use laneway_core::messages::controls::Grant;
+use laneway_core::messages::jobs::{JobEnd, JobRetry};
 use laneway_core::messages::{
     Backoff, DeadLetterPolicy, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive,
     Received, Rejection, Settle, SettleAction,

@@ -2,7 +2,7 @@
 //! sees.
 
 use laneway_core::ids::Slot;
-use laneway_core::internal::jobs::{JobEnd, JobId, JobKey, JobRetry, Keep};
+use laneway_core::messages::jobs::{JobEnd, JobId, JobKey, JobRetry, Keep};
 use laneway_core::messages::{MessageReply, Position, Queue};
 use laneway_core::time::WallTime;
 

@@ -1,15 +1,16 @@
 //! Job controls: due times, unique keys, expiry, priorities and limits.
 
 use laneway_core::ids::{MessageId, Offset, QueueId};
-use laneway_core::internal::controls::{
-    ControlItem, ControlOp, ControlState, FencingToken, Flag, Grant, Limit, MovedKey, OnDuplicate,
-    PurgeWaiting, REASON_EXPIRED, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
-};
-use laneway_core::internal::jobs::{JobEnd, Keep};
-use laneway_core::internal::workflows::{NewJob, WorkflowId};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, InFlight, Visible};
+use laneway_core::messages::controls::{
+    ControlItem, ControlOp, ControlState, FencingToken, Grant, MovedKey, OnDuplicate, PurgeWaiting,
+    REASON_EXPIRED, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
+};
+use laneway_core::messages::jobs::{JobEnd, Keep};
+use laneway_core::messages::limits::Limit;
+use laneway_core::messages::workflows::{NewJob, WorkflowId};
 use laneway_core::messages::{
-    DeliveryState, ExpiredPrefix, LaneName, MessageReply, Position, Queue, Rejection, Sent, uuid_v7,
+    DeliveryState, ExpiredPrefix, Flag, LaneName, MessageReply, Position, Queue, Rejection, Sent, uuid_v7,
 };
 use laneway_core::time::{LeaseTime, WallTime};
 

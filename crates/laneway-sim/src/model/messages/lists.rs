@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset, Slot};
-use laneway_core::internal::controls::Unchanged;
-use laneway_core::internal::jobs::{
+use laneway_core::messages::controls::Unchanged;
+use laneway_core::messages::jobs::{
     Append, AppendError, JobId, JobLists, ListKind, MEMOS_MAX, OUTPUT_BYTES_MAX,
 };
 use laneway_core::messages::{MessageReply, Queue};

@@ -8,20 +8,20 @@ use std::fmt::Debug;
 
 use laneway_core::command::{Block, Bundle, Command, DeleteQueue, FinishBundle, PrepareBundle, WithNacks};
 use laneway_core::controls::ControlCommand;
+use laneway_core::history::{HistoryCommand, HistoryKey};
 use laneway_core::ids::{BundleId, Offset, PartitionId};
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::history::{HistoryCommand, HistoryKey};
-use laneway_core::internal::jobs::{
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{
     JobFilter, JobId, JobLists, Located, PackFrame, PackId, PastAttempts, Signal,
 };
-use laneway_core::internal::state::{
-    LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
-};
-use laneway_core::internal::workflows::WorkflowState;
+use laneway_core::messages::workflows::WorkflowState;
 use laneway_core::messages::{DeliveryState, MessageCommand, MessageReply, Operation, Position, Queue};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::reply::{BundleEnd, Effect, Outcome, Pushed, Reply, StoreChange};
 use laneway_core::slots::Split;
+use laneway_core::state::{
+    LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
+};
 use laneway_core::time::Stamps;
 
 use super::lists::ListStore;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{PartitionId, QueueId, Slot};
-use laneway_core::internal::controls::MovedKey;
-use laneway_core::internal::jobs::JobEnd;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, Visible};
+use laneway_core::messages::controls::MovedKey;
+use laneway_core::messages::jobs::JobEnd;
 use laneway_core::messages::{
     ActiveRedrive, Age, DeadLetterCopy, FinishBatch, Import, Imported, LaneName, MessageReply, Position,
     Queue, ReceiptError, RedriveCounts, Rejection, ResourceId, Transfer,

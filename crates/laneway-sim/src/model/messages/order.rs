@@ -1,8 +1,8 @@
 //! The rule of a fair receive: a message that came back three times lets the rest of its lane go first before
 //! it is delivered again, and such messages take turns.
 
-use laneway_core::internal::controls::{ControlOp, Grant, LaneChoice};
-use laneway_core::internal::jobs::Recipient;
+use laneway_core::messages::controls::{ControlOp, Grant, LaneChoice};
+use laneway_core::messages::jobs::Recipient;
 use laneway_core::messages::{DeliveryState, MessageReply, Queue, Receive, Rejection};
 
 use super::{Message, MessageModel};

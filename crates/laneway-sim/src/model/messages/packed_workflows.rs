@@ -1,9 +1,9 @@
 //! Workflows in record packs. A packed job leaves its workflow in the model, and keeps only its expiry.
 
-use laneway_core::internal::workflows::{
+use laneway_core::messages::ReceiptError;
+use laneway_core::messages::workflows::{
     Phase, Workflow, WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
 };
-use laneway_core::messages::ReceiptError;
 use laneway_core::time::WallTime;
 
 use super::MessageModel;

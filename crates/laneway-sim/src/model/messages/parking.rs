@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{LaneId, Offset};
-use laneway_core::internal::jobs::JobEnd;
-use laneway_core::internal::{Correction, Intervened, MessageAction, Parked};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
+use laneway_core::messages::jobs::JobEnd;
 use laneway_core::messages::{Position, Queue, Rejection};
+use laneway_core::parking::{Correction, Intervened, MessageAction, Parked};
 
 use super::{Message, MessageModel};
 

@@ -3,8 +3,9 @@
 
 use laneway_core::command::Block;
 use laneway_core::ids::Offset;
-use laneway_core::internal::jobs::{JobSpec, LogGap, NackReason, SettlePart, Settlement};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Visible};
+use laneway_core::messages::jobs::{JobSpec, LogGap};
+use laneway_core::messages::settlement::{NackReason, SettlePart, Settlement};
 use laneway_core::messages::{MessageReply, Position, Queue, Receipt, Settle, SettleAction};
 
 use super::MessageModel;

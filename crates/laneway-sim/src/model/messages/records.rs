@@ -2,17 +2,17 @@
 
 use laneway_core::command::Block;
 use laneway_core::ids::{MessageId, QueueId};
-use laneway_core::internal::MessageAction;
-use laneway_core::internal::controls::REASON_EXPIRED;
-use laneway_core::internal::jobs::{
+use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
+use laneway_core::messages::controls::REASON_EXPIRED;
+use laneway_core::messages::jobs::{
     DeleteRecords, EditedReplay, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, KEEP_SECONDS_DEFAULT,
     ListKind, NewLog, RecordKind, RestoredJob,
 };
-use laneway_core::internal::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
-use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
+use laneway_core::messages::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::{
     MessageReply, Position, Queue, ReceiptError, Rejection, Settle, SettleAction, uuid_v7,
 };
+use laneway_core::parking::MessageAction;
 use laneway_core::time::WallTime;
 
 use super::lists::Lists;

@@ -1,9 +1,9 @@
 //! Sleeping jobs. A sleep uses no attempt, and every wake reaches a later receive unless another replaces it.
 
 use laneway_core::command::Block;
-use laneway_core::internal::controls::{Due, Requeue, RequeueTo, Unchanged};
-use laneway_core::internal::jobs::{JobId, Sleep, SleepError};
-use laneway_core::internal::workflows::Phase;
+use laneway_core::messages::controls::{Due, Requeue, RequeueTo, Unchanged};
+use laneway_core::messages::jobs::{JobId, Sleep, SleepError};
+use laneway_core::messages::workflows::Phase;
 use laneway_core::messages::{DeliveryState, MessageReply, Position, Queue};
 
 use super::delivery::NONCE_STEP;

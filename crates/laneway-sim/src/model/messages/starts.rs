@@ -1,8 +1,9 @@
 //! The attempts that do not count: a last one whose start was never confirmed, and one that is given back.
 
-use laneway_core::internal::jobs::{
-    Confirms, DeclaredLimit, GiveBack, JobEnd, JobStart, LEASE_EXPIRED, NEVER_STARTED, NackReason,
+use laneway_core::messages::jobs::{
+    Confirms, DeclaredLimit, GiveBack, JobEnd, JobStart, LEASE_EXPIRED, NEVER_STARTED,
 };
+use laneway_core::messages::settlement::NackReason;
 use laneway_core::messages::{
     DeliveryState, Leased, MessageReply, Position, Queue, Receipt, Settle, SettleAction,
 };

@@ -1,13 +1,13 @@
 //! The acks and sends of transactions.
 
 use laneway_core::ids::{BundleId, LaneId, QueueId};
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::JobEnd;
-use laneway_core::internal::jobs::Settlement;
-use laneway_core::internal::state::{MessageFailure, MessagePart};
 use laneway_core::messages::DeliveryState::{self, InFlight};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::JobEnd;
+use laneway_core::messages::settlement::Settlement;
 use laneway_core::messages::{Operation, Position, Rejection, Settle, SettleAction};
 use laneway_core::reply::{Pushed, PushedItem};
+use laneway_core::state::{MessageFailure, MessagePart};
 use laneway_core::time::LeaseTime;
 
 use super::MessageModel;

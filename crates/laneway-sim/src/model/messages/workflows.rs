@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::MessageId;
-use laneway_core::internal::jobs::{JobEnd, JobId, JobOptions};
-use laneway_core::internal::workflows::{
+use laneway_core::messages::jobs::{JobEnd, JobId, JobOptions};
+use laneway_core::messages::workflows::{
     Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepPlan, StepState, When, Workflow, WorkflowCommand,
     WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
 };

@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join5};
-use laneway_node::internal::schedules::{Content, Definition, Missed, Times};
-use laneway_node::internal::{Controls, Due, Limit, Rate, UNTIL_RESUMED, Unchanged, Unique};
+use laneway_core::messages::UNTIL_RESUMED;
+use laneway_core::messages::controls::{Due, Unchanged};
+use laneway_core::messages::limits::{Limit, Rate};
 use laneway_node::messages::{
-    DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, ReceiveRequest, ReceivedMessage, SentMessage, WallTime,
+    Controls, DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, ReceiveRequest, ReceivedMessage,
+    SentMessage, Unique, WallTime,
 };
+use laneway_node::schedules::{Content, Definition, Missed, Times};
 use laneway_node::{ErrorClass, RequestError};
 use rand::Rng;
 

@@ -1,8 +1,7 @@
 //! Runs the message-queue scenarios against the node's Rust API.
 
-use laneway_core::internal::OnExpired;
+use laneway_core::messages::{OnExpired, Setting};
 use laneway_node::ErrorClass;
-use laneway_node::internal::Setting;
 use laneway_node::messages::{
     DEFAULT_PROJECT, Error, ErrorCode, Messages, NewMessage, NewQueue, NewRedrive, QueueKey, QueuePatch,
     QueueRef, QueueType, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest,

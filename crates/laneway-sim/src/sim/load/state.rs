@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{try_join, try_join5};
-use laneway_core::internal::state::{Action, Decimal, Key, Kind, NewValue, Operation, Value};
-use laneway_node::internal::state::{Fetch, StateOp, StateRequest, StateResult, StateStore};
+use laneway_core::state::{Action, Decimal, Key, Kind, NewValue, Operation, Value};
+use laneway_node::state::StateStore;
+use laneway_node::transactions::{Fetch, StateOp, StateRequest, StateResult};
 use laneway_node::{PushItem, RequestError, TransactRequest};
 use rand::Rng;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use laneway_node::messages::{Attribute, DEFAULT_PROJECT, Messages, QueueRef};
-use laneway_topics::internal::{Endpoint, Publish, TopicRef, Topics};
+use laneway_topics::{Endpoint, Publish, TopicRef, Topics};
 use rand::Rng;
 
 use super::client::Client;
@@ -92,11 +92,7 @@ pub(super) async fn prepare(client: &mut Client) -> Checked {
     Ok(())
 }
 
-async fn subscribe(
-    topics: &Topics,
-    name: &str,
-    subscriber: &Subscriber,
-) -> laneway_topics::internal::Result<()> {
+async fn subscribe(topics: &Topics, name: &str, subscriber: &Subscriber) -> laneway_topics::Result<()> {
     let queue = subscriber.queue(name);
     let endpoint = Endpoint::Queue(if subscriber.is_missing {
         "missing".to_owned()
@@ -182,7 +178,7 @@ async fn publish(mut client: Client, name: &'static str) -> Checked<Vec<(String,
 async fn repeat(
     client: &mut Client,
     what: &str,
-    work: impl AsyncFnOnce(Topics) -> laneway_topics::internal::Result<()> + Clone + 'static,
+    work: impl AsyncFnOnce(Topics) -> laneway_topics::Result<()> + Clone + 'static,
 ) -> Checked {
     until(what, STEP_MAX, async || {
         let work = work.clone();

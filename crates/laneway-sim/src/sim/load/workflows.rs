@@ -14,20 +14,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join3, try_join5};
-use laneway_core::internal::OnExpired;
-use laneway_core::internal::jobs::{Confirms, NackReason};
-use laneway_node::internal::jobs::{
-    AttemptEnd, Extras, JobContext, JobFilter, JobId, JobRef, JobRequest, JobState, JobStatus, LEASE_EXPIRED,
-};
-use laneway_node::internal::workflows::{
-    StepJob, StepRequest, StepState, When, WorkflowId, WorkflowRequest, WorkflowState, WorkflowStatus,
-};
-use laneway_node::internal::{Delivered, Limit, Outgoing, ReceiveContext, ReceiveMode};
+use laneway_core::messages::OnExpired;
+use laneway_core::messages::jobs::{AttemptEnd, Confirms, JobFilter, JobId, JobRef, JobState, LEASE_EXPIRED};
+use laneway_core::messages::limits::Limit;
+use laneway_core::messages::settlement::NackReason;
+use laneway_core::messages::workflows::{StepState, When, WorkflowId, WorkflowState};
 use laneway_node::jobs::Jobs;
+use laneway_node::jobs::workflows::{StepJob, StepRequest, WorkflowRequest, WorkflowStatus};
 use laneway_node::messages::{
-    DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueuePatch, QueueRef, ReceiveRequest,
-    ReceivedMessage, SentMessage, SettleAction, SettleError, SettleRequest, WallTime,
+    DEFAULT_PROJECT, Delivered, Extras, JobContext, JobRequest, JobStatus, Messages, NewMessage, NewRedrive,
+    Outgoing, PageRequest, QueuePatch, QueueRef, ReceiveMode, ReceiveRequest, ReceivedMessage, SentMessage,
+    SettleAction, SettleError, SettleRequest, WallTime,
 };
+use laneway_node::waiting::ReceiveContext;
 use laneway_node::{ErrorClass, RequestError};
 
 use super::client::Client;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use laneway_core::command::{Block, DeleteQueue};
 use laneway_core::ids::{BundleId, CatalogVersion, MessageId, PartitionId, QueueId, Slot};
-use laneway_core::internal::MessageAction;
-use laneway_core::internal::controls::{ControlOp, dead_letter_group};
-use laneway_core::internal::jobs::JobId;
+use laneway_core::messages::controls::{ControlOp, dead_letter_group};
+use laneway_core::messages::jobs::JobId;
 use laneway_core::messages::*;
+use laneway_core::parking::MessageAction;
 use laneway_core::slots::Split;
 use laneway_core::time::WallTime;
 use laneway_sim::model::messages::Lockstep;

@@ -2,8 +2,8 @@
 
 use laneway_core::command::Block;
 use laneway_core::ids::{QueueId, Slot};
-use laneway_core::internal::controls::*;
-use laneway_core::internal::jobs::Recipient;
+use laneway_core::messages::controls::*;
+use laneway_core::messages::jobs::Recipient;
 use laneway_core::messages::*;
 use laneway_core::time::WallTime;
 use rand::Rng;

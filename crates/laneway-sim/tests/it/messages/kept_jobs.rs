@@ -1,8 +1,8 @@
 //! The generator's edited replays.
 
 use laneway_core::command::Block;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::EditedReplay;
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::EditedReplay;
 use laneway_core::messages::{MessageCommand, Operation, Transfer};
 use rand::Rng;
 

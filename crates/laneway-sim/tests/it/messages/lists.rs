@@ -1,8 +1,8 @@
 //! The generator's output and memos.
 
 use laneway_core::command::Block;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{Append, ListKind};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::{Append, ListKind};
 use laneway_core::messages::{MessageCommand, Operation};
 use rand::Rng;
 use rand::seq::IteratorRandom;

@@ -2,8 +2,8 @@
 
 use laneway_core::command::Block;
 use laneway_core::ids::Offset;
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::jobs::{NackReason, SettlePart, Settlement};
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::settlement::{NackReason, SettlePart, Settlement};
 use laneway_core::messages::{Receipt, Settle};
 use rand::Rng;
 

@@ -1,7 +1,7 @@
 //! The generator's use of record packs.
 
-use laneway_core::internal::controls::{ControlItem, ControlOp};
-use laneway_core::internal::jobs::*;
+use laneway_core::messages::controls::{ControlItem, ControlOp};
+use laneway_core::messages::jobs::*;
 use laneway_core::messages::*;
 use rand::Rng;
 use rand::seq::IteratorRandom;

@@ -2,8 +2,8 @@
 
 use laneway_core::command::Block;
 use laneway_core::ids::Offset;
-use laneway_core::internal::controls::{ControlOp, PurgeWaiting};
-use laneway_core::internal::jobs::{JobEnd, JobRecord, NewLog, Sleep, SleepCopy};
+use laneway_core::messages::controls::{ControlOp, PurgeWaiting};
+use laneway_core::messages::jobs::{JobEnd, JobRecord, NewLog, Sleep, SleepCopy};
 use laneway_core::messages::{MessageCommand, Operation, Position};
 use laneway_core::time::WallTime;
 use rand::Rng;

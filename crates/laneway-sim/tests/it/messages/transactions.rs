@@ -1,9 +1,9 @@
 //! The generator's transactions. Other commands come between a prepare and its decision.
 
 use laneway_core::ids::{BundleId, CatalogVersion, QueueId};
-use laneway_core::internal::controls::ControlOp;
-use laneway_core::internal::state::{MessageFailure, MessagePart, Rejection};
 use laneway_core::messages::SendBatch;
+use laneway_core::messages::controls::ControlOp;
+use laneway_core::state::{MessageFailure, MessagePart, Rejection};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 

@@ -2,9 +2,9 @@
 
 use laneway_core::command::Block;
 use laneway_core::ids::{QueueId, Slot};
-use laneway_core::internal::controls::{ControlItem, ControlOp};
-use laneway_core::internal::jobs::*;
-use laneway_core::internal::workflows::*;
+use laneway_core::messages::controls::{ControlItem, ControlOp};
+use laneway_core::messages::jobs::*;
+use laneway_core::messages::workflows::*;
 use laneway_core::messages::*;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};

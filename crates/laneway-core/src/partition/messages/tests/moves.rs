@@ -327,7 +327,7 @@ fn held_batch_is_released_for_a_lost_split() {
     driver.start_redrive();
     driver.hold(2);
     assert_eq!(driver.tables().release_batch(DLQ, Some(TASK)), None);
-    let unblock = crate::internal::RecoveryCommand::UnblockSplit(split);
+    let unblock = crate::command::RecoveryCommand::UnblockSplit(split);
     driver.machine.apply(Command::Recovery(unblock));
     assert_eq!(driver.counts(DLQ), [5, 0, 0]);
     assert_eq!(driver.progress().counts.skipped, 2);

@@ -1,8 +1,8 @@
 //! Audit events for locks that are freed by force. Other KV writes are too frequent to record.
 
-use laneway_core::internal::state::{Action, Operation};
+use laneway_core::state::{Action, Operation};
 use laneway_node::access::{AuditAction, Principal};
-use laneway_node::internal::state::{StateOp, StateResult};
+use laneway_node::transactions::{StateOp, StateResult};
 
 use crate::gateway::Gateway;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use laneway_core::command::Block;
-use laneway_core::internal::state::{Action, Decimal, Key, Kind, NewValue, Operation};
+use laneway_core::state::{Action, Decimal, Key, Kind, NewValue, Operation};
 use laneway_node::access::{Denied, Permission, Principal};
-use laneway_node::internal::state::{Fetch, StateOp, StateRequest};
+use laneway_node::transactions::{Fetch, StateOp, StateRequest};
 use laneway_wire::state::*;
 use serde_json::value::RawValue;
 

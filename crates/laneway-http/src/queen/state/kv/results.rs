@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use laneway_core::internal::state::{Action, Key, Verdict};
-use laneway_node::internal::Buffer;
-use laneway_node::internal::state::{Fetch, Found, StateResult};
+use laneway_core::state::{Action, Key, Verdict};
+use laneway_node::Buffer;
+use laneway_node::transactions::{Fetch, Found, StateResult};
 use laneway_wire::state::{Json, KV_READ_BYTES_MAX, KvPrecondition, KvResult, KvRow};
 use serde_json::value::RawValue;
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::internal::state::{Fetch, KnownKey};
+use laneway_node::state::KnownKey;
+use laneway_node::transactions::Fetch;
 use laneway_wire::state::{KV_WAIT_KEYS_MAX, KV_WAIT_MS_MAX, KvChanges, KvWait};
 
 use super::request::{KV, check_key, check_namespace, key, too_many_keys};

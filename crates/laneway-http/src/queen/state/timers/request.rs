@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use laneway_core::internal::state::{Key, Kind};
+use laneway_core::state::{Key, Kind};
 use laneway_node::{PushItem, bounded_json};
 use laneway_wire::limits::{LANE_DEFAULT, TRANSACTION_BYTES_MAX};
 use laneway_wire::state::*;

@@ -4,8 +4,9 @@ mod times;
 
 use std::time::Duration;
 
+use laneway_core::messages::jobs::{JobFilter, JobState};
 use laneway_node::access::Principal;
-use laneway_node::internal::jobs::{JobAction, JobFilter, JobSelection, JobState};
+use laneway_node::jobs::{JobAction, JobSelection};
 
 use super::*;
 

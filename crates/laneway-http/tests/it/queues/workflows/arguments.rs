@@ -1,7 +1,7 @@
 //! Finding jobs by their arguments, and counting them by state.
 
 use laneway_node::FeatureLevel;
-use laneway_node::internal::test_util::advance;
+use laneway_node::test_util::advance;
 
 use super::actions::{act, count};
 use super::*;

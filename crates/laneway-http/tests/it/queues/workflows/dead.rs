@@ -1,6 +1,6 @@
 //! A job becomes a dead letter instead of being deleted, and keeps its record and memos meanwhile.
 
-use laneway_node::internal::test_util::advance;
+use laneway_node::test_util::advance;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Failed attempts, groups of errors, and a day of figures.
 
-use laneway_node::internal::test_util::{TestCluster, advance, eventually};
+use laneway_node::test_util::{TestCluster, advance, eventually};
 
 use super::*;
 

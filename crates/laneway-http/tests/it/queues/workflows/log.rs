@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use laneway_node::internal::test_util::TestCluster;
+use laneway_node::test_util::TestCluster;
 
 use super::*;
 

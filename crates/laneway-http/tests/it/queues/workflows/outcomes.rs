@@ -5,9 +5,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_node::PlacementChange;
 use laneway_node::budget::ResponseBudget;
-use laneway_node::internal::jobs::{DeliveryLog, Extras, LogLine};
-use laneway_node::internal::test_util::{TestCluster, until};
-use laneway_node::messages::{QueueRef, SettleAction, SettleRequest};
+use laneway_node::messages::{DeliveryLog, Extras, LogLine, QueueRef, SettleAction, SettleRequest};
+use laneway_node::test_util::{TestCluster, until};
 use tokio::time::Instant;
 
 use super::*;

@@ -7,8 +7,8 @@ mod packs;
 use std::time::Duration;
 
 use laneway_node::FeatureLevel;
-use laneway_node::internal::test_util::{TestCluster, grow, until};
 use laneway_node::memory::MemoryKind;
+use laneway_node::test_util::{TestCluster, grow, until};
 use tokio::time::Instant;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Confirming the start of a last attempt.
 
-use laneway_node::internal::test_util::until;
+use laneway_node::test_util::until;
 
 use super::*;
 

@@ -9,12 +9,12 @@ use super::*;
 use crate::Node;
 use crate::access::Principal;
 use crate::api::{AckItem, AckRequest, PopLanes, PopSource, PushItem, PushRequest, QUEUE_MODE_GROUP};
-use crate::internal::test_util::lone_node;
 use crate::lanes::PopRequest;
 use crate::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueueKey, QueuePatch, QueueRef, QueueType, ReceiveRequest,
     SettleAction, SettleRequest,
 };
+use crate::test_util::lone_node;
 
 thread_local! {
     /// Lanes that listings have examined. Each test's node runs on the test's thread.

@@ -16,9 +16,9 @@ use super::Round;
 use crate::lanes::pop::room::Size;
 use crate::lanes::pop::sources::PopQueue;
 use crate::routing::Target;
+use crate::waiting::context::ReceiveContext;
 use crate::waiting::parallel::{Cutoff, take_spare};
 use crate::waiting::{Ticket, Waiter};
-use crate::waiting::context::ReceiveContext;
 
 const PARTS_MAX: usize = 16;
 

@@ -10,7 +10,9 @@ mod tests;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{CatalogVersion, PartitionId};
-use laneway_core::internal::controls::{FencingToken, Grant, Limit, YIELDS_MAX};
+use laneway_core::messages::YIELDS_MAX;
+use laneway_core::messages::controls::{FencingToken, Grant};
+use laneway_core::messages::limits::Limit;
 use laneway_core::time::WallTime;
 use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};

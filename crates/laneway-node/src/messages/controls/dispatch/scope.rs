@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::{CatalogVersion, PartitionId};
-use laneway_core::internal::controls::Flag;
+use laneway_core::messages::Flag;
 use laneway_replica::ready::{Consumer, ReadyKey};
 use tokio::time::Instant;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::internal::controls::{ControlOp, FencingToken};
 use laneway_core::messages::Operation;
+use laneway_core::messages::controls::{ControlOp, FencingToken};
 use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;

@@ -4,12 +4,12 @@
 use std::convert::Infallible;
 
 use laneway_core::command::Block;
-use laneway_core::internal::jobs::{
+use laneway_core::messages::MessageCommand;
+use laneway_core::messages::jobs::{
     JobFilter, JobId, JobKey, NewRecordPack, PackEntry, PackFrame, PackId, PackKey, PackPlan, PackQuery,
     PackSource, PackWriter, PackedEntries, find_entry,
 };
-use laneway_core::internal::state::MessagePart;
-use laneway_core::messages::MessageCommand;
+use laneway_core::state::MessagePart;
 
 use super::{Lockstep, same};
 

@@ -1,7 +1,7 @@
 //! What a leader writes and finds of the workflows in record packs.
 
-use laneway_core::internal::jobs::{JobId, Label, PackEntry, PackKey, PackQuery, PackSource, PackWriter};
-use laneway_core::internal::workflows::{WorkflowId, WorkflowPart, WorkflowState};
+use laneway_core::messages::jobs::{JobId, Label, PackEntry, PackKey, PackQuery, PackSource, PackWriter};
+use laneway_core::messages::workflows::{WorkflowId, WorkflowPart, WorkflowState};
 use laneway_core::messages::{MessageCommand, MessageReply};
 use laneway_core::time::WallTime;
 

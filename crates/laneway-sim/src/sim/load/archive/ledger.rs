@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use laneway_archive::Chain;
 use laneway_core::time::WallTime;
-use laneway_node::internal::follower::Target;
+use laneway_node::follower::Target;
 use laneway_node::{Node, PushReply, PushRequest, TransactOutcome, TransactRequest};
 
 use super::super::{Shared, convert, now_us};

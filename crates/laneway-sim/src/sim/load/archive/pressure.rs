@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::join;
 use laneway_node::TransactRequest;
-use laneway_node::internal::Outgoing;
-use laneway_node::internal::state::{MessageOp, MessageOpAction, StateRequest};
 use laneway_node::messages::{
-    DEFAULT_PROJECT, NewMessage, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction, SettleRequest,
+    DEFAULT_PROJECT, MessageOp, MessageOpAction, NewMessage, Outgoing, QueueRef, ReceiveRequest,
+    ReceivedMessage, SettleAction, SettleRequest,
 };
+use laneway_node::transactions::StateRequest;
 
 use super::super::jobs::text;
 use super::{Client, STEP_MAX, SimBroker, until};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_node::backup::{OfflineError, Recovery};
-use laneway_node::internal::{RecoveryReport, restore_on};
+use laneway_node::backup::{OfflineError, Recovery, restore_on};
+use laneway_node::cluster::RecoveryReport;
 use laneway_node::{Node, RequestError};
 use laneway_storage::vfs::Crash;
 use rand::Rng;

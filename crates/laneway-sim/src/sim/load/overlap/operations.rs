@@ -3,7 +3,7 @@
 
 use std::future::poll_fn;
 
-use laneway_node::internal::OperationId;
+use laneway_node::cluster::OperationId;
 use laneway_node::{ErrorClass, Node, PlacementChange};
 use rand::Rng;
 use rand::seq::IndexedRandom;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join;
 use laneway_core::ids::Offset;
-use laneway_core::internal::state::{Action, Key, Kind, Verdict};
+use laneway_core::state::{Action, Key, Kind, Verdict};
 use laneway_node::{FetchRead, FetchRequest, PoppedMessage, PushItem};
 use rand::Rng;
 

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join3;
-use laneway_core::internal::state::{Action, Key, Kind};
-use laneway_node::internal::Controls;
-use laneway_node::internal::state::{Aborted, MessageOp, MessageOpAction, StateRequest};
-use laneway_node::messages::{DEFAULT_PROJECT, NewMessage, QueueRef, ReceiveRequest};
+use laneway_core::state::{Action, Key, Kind};
+use laneway_node::messages::{
+    Controls, DEFAULT_PROJECT, MessageOp, MessageOpAction, NewMessage, QueueRef, ReceiveRequest,
+};
+use laneway_node::transactions::{Aborted, StateRequest};
 use laneway_node::{PushItem, TransactRequest};
 use rand::Rng;
 

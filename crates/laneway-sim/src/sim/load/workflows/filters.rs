@@ -1,9 +1,10 @@
 //! Cancels jobs by a filter, behind a message that nobody has read, and checks the count.
 
+use laneway_core::messages::jobs::JobFilter;
+use laneway_core::messages::limits::Limit;
 use laneway_node::access::Principal;
-use laneway_node::internal::jobs::{JobAction, JobFilter, JobSelection};
-use laneway_node::internal::{Limit, Outgoing};
-use laneway_node::messages::{DEFAULT_PROJECT, NewMessage, QueuePatch, ReceiveRequest};
+use laneway_node::jobs::{JobAction, JobSelection};
+use laneway_node::messages::{DEFAULT_PROJECT, NewMessage, Outgoing, QueuePatch, ReceiveRequest};
 
 use super::{Checked, Client, STEP_MAX, text, until};
 use crate::workload::Broker;

@@ -4,9 +4,12 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use laneway_node::internal::jobs::{DeliveryLog, Extras, JobId, JobRequest, JobState, JobStatus, LogLine};
-use laneway_node::internal::{Delivered, ReceiveContext, ReceiveMode};
-use laneway_node::messages::{DEFAULT_PROJECT, Receipt, ReceiveRequest, SettleAction, SettleRequest};
+use laneway_core::messages::jobs::{JobId, JobState};
+use laneway_node::messages::{
+    DEFAULT_PROJECT, Delivered, DeliveryLog, Extras, JobRequest, JobStatus, LogLine, Receipt, ReceiveMode,
+    ReceiveRequest, SettleAction, SettleRequest,
+};
+use laneway_node::waiting::ReceiveContext;
 
 use super::{Checked, Client, MessageBroker, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
 use crate::workload::Broker;

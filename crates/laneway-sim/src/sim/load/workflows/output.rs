@@ -6,9 +6,12 @@ use std::future::pending;
 
 use bytes::Bytes;
 use futures_util::future::try_join;
-use laneway_node::internal::jobs::{Entry, EventId, JobEvent, JobId, JobRequest, NewEntries};
-use laneway_node::internal::{Delivered, ReceiveContext, ReceiveMode};
-use laneway_node::messages::{DEFAULT_PROJECT, QueueRef, ReceiveRequest, SettleError};
+use laneway_core::messages::jobs::JobId;
+use laneway_node::jobs::{Entry, EventId, JobEvent, NewEntries};
+use laneway_node::messages::{
+    DEFAULT_PROJECT, Delivered, JobRequest, QueueRef, ReceiveMode, ReceiveRequest, SettleError,
+};
+use laneway_node::waiting::ReceiveContext;
 
 use super::{Checked, Client, MessageBroker, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
 use crate::workload::Broker;

@@ -5,9 +5,11 @@ use std::cell::Cell;
 use std::future::pending;
 
 use futures_util::future::try_join;
-use laneway_node::internal::jobs::{AttemptEnd, JobId, JobRequest, JobStatus};
-use laneway_node::internal::{Delivered, ReceiveContext, ReceiveMode};
-use laneway_node::messages::{DEFAULT_PROJECT, ReceiveRequest, SettleAction};
+use laneway_core::messages::jobs::{AttemptEnd, JobId};
+use laneway_node::messages::{
+    DEFAULT_PROJECT, Delivered, JobRequest, JobStatus, ReceiveMode, ReceiveRequest, SettleAction,
+};
+use laneway_node::waiting::ReceiveContext;
 
 use super::{Checked, Client, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
 use crate::workload::Broker;

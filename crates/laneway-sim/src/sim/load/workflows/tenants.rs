@@ -4,8 +4,8 @@
 use std::ops::Range;
 
 use futures_util::future::try_join3;
-use laneway_node::internal::Limit;
-use laneway_node::internal::workflows::WorkflowId;
+use laneway_core::messages::limits::Limit;
+use laneway_core::messages::workflows::WorkflowId;
 use laneway_node::messages::QueuePatch;
 
 use super::{Checked, Client, Ended, Run, STEP_MAX, judge_tenant, judge_workflow, now_us, until};

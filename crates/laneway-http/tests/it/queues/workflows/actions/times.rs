@@ -1,7 +1,7 @@
 //! The times and ages that actions and listings take.
 
 use laneway_core::time::WallTime;
-use laneway_node::internal::times::{self, Purpose, TimeOrAge};
+use laneway_node::times::{self, Purpose, TimeOrAge};
 
 use super::*;
 

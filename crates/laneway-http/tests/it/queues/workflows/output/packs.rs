@@ -1,9 +1,9 @@
 //! The lists of jobs whose records are packed or dormant.
 
-use laneway_core::internal::RowKind;
+use laneway_core::memory::RowKind;
 use laneway_node::Node;
-use laneway_node::internal::restore_on;
-use laneway_node::internal::test_util::eventually;
+use laneway_node::backup::restore_on;
+use laneway_node::test_util::eventually;
 
 use super::*;
 

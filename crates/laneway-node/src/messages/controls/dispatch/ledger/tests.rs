@@ -1,4 +1,4 @@
-use laneway_core::internal::controls::Rate;
+use laneway_core::messages::limits::Rate;
 
 use super::*;
 

@@ -1,17 +1,10 @@
-//! Items that only Laneway's other crates use. They may change in any release.
+//! What the background tasks of this crate need from the runner that supervises them.
 
 use std::fmt;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use laneway_core::ids::PartitionId;
 
 use crate::error::ErrorClass;
-pub use crate::fence::Fence;
-pub use crate::hold::{Hold, Shipped};
-pub use crate::level::{ClusterLevel, decode_level, stored_level};
-pub use crate::load::{Count, Work};
-pub use crate::retention_notes::{RetentionNote, RetentionNotes};
 
 /// The background tasks of [`crate::Replicas`].
 #[derive(Clone, Copy, Debug)]
@@ -51,25 +44,5 @@ pub fn report_request_error(class: ErrorClass, error: impl fmt::Display) {
     match class {
         ErrorClass::Internal | ErrorClass::StorageFull | ErrorClass::OutcomeUnknown => report_error(error),
         _ => tracing::debug!(%error, "a request of a background task was rejected"),
-    }
-}
-
-/// Lets a simulation or a test provoke what is rare in a real pipeline.
-pub trait PipelineFaults: fmt::Debug + Send + Sync {
-    /// Whether partitions fill their pipelines whatever the commit time.
-    fn is_eager(&self) -> bool;
-
-    /// Called for each entry that a group proposes behind `in_flight` others. `Some` keeps the entry out of
-    /// the log, as if Raft had rejected it. The leader learns of that only when the future ends.
-    fn reject(&self, group: PartitionId, in_flight: usize) -> Option<BoxFuture<'static, ()>>;
-
-    /// Whether leaders make every lane and job dormant that can be, many times a second.
-    fn packs_lanes_eagerly(&self) -> bool {
-        false
-    }
-
-    /// A delay between a snapshot's checkpoint and the export of its payloads, while entries are applied.
-    fn export_delay(&self) -> Option<Duration> {
-        None
     }
 }

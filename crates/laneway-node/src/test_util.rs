@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use self::machine::TaskDriver;
 pub use self::machine::{TestClock, simulated};
 use self::network::{Endpoint, Network};
-use crate::internal::reserve_address;
+use crate::ports::reserve_address;
 use crate::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError};
 
 /// The data directory on a simulated disk.
