@@ -98,7 +98,7 @@ pub enum Command {
     /// 140
     State(crate::state::StateCommand),
     /// 44: makes these lanes dormant, except those in use. Needs feature level 6.
-    PackLanes(Vec<LaneId>),
+    MakeLanesDormant(Vec<LaneId>),
     /// 45: as [`Self::RegisterGroup`], with packed starts. Needs feature level 7.
     RegisterGroupV2(RegisterGroupV2),
     /// 46: as [`Self::Seek`], to these packed offsets instead of its `to`. Needs feature level 7.
@@ -136,7 +136,7 @@ impl Command {
             Self::BundleV2(_) => 41,
             Self::PrepareBundleV2(_) => 42,
             Self::ReclaimLanes(_) => 43,
-            Self::PackLanes(_) => 44,
+            Self::MakeLanesDormant(_) => 44,
             Self::RegisterGroupV2(_) => 45,
             Self::SeekV2(..) => 46,
             Self::Controls(_) => 60,
@@ -173,7 +173,7 @@ impl Command {
             | Self::Trim(_)
             | Self::Controls(_)
             | Self::ReclaimLanes(_)
-            | Self::PackLanes(_)
+            | Self::MakeLanesDormant(_)
             | Self::BundleV2(_)
             | Self::PrepareBundleV2(_)
             | Self::DeleteGroup(_)

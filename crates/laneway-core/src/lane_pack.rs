@@ -12,7 +12,7 @@ use crate::column::Column;
 use crate::ids::{LaneId, OFFSET_MAX, Offset, QueueId};
 use crate::rows::{GroupState, LaneRow, Standing};
 use crate::time::WallTime;
-pub(crate) use sizes::PackSizes;
+pub(crate) use sizes::LanePackSizes;
 
 pub(crate) const PACK_LANES_MAX: usize = 256;
 
@@ -24,7 +24,8 @@ const AT_ZERO: u64 = 1;
 /// The ready order's sequences start at 1.
 const NOT_READY: u64 = 0;
 
-/// Lanes in the order of their ids. Methods name a lane by its position, `at`.
+/// A *lane pack*: dormant lanes in one row in memory, in the order of their ids. Methods name a lane by its
+/// position, `at`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LanePack {
     len: usize,

@@ -203,7 +203,7 @@ impl PartitionMachine {
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Trim(trim) => self.trim(&trim),
             Command::ReclaimLanes(reclaim) => self.reclaim_lanes(&reclaim),
-            Command::PackLanes(lanes) => self.pack_lanes(&lanes),
+            Command::MakeLanesDormant(lanes) => self.pack_lanes(&lanes),
             Command::Seek(seek) => self.seek(&seek),
             Command::SeekV2(seek, offsets) => self.seek_to(&seek, Some(&offsets)),
             Command::DeleteGroup(delete) => self.delete_group(&delete),

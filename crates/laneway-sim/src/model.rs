@@ -278,7 +278,7 @@ impl Model {
             Command::RegisterGroup(register) => self.register_group(register),
             Command::RegisterGroupV2(register) => self.register_group(register.unpacked()),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
-            Command::Tick | Command::PackLanes(_) => Reply::Ticked,
+            Command::Tick | Command::MakeLanesDormant(_) => Reply::Ticked,
             Command::Recovery(laneway_core::command::RecoveryCommand::SkipIds) => {
                 let by_clock = (self.stamps.wall.0 / 1000 * 64).min(1 << 47);
                 self.dead_letters_filed = self.dead_letters_filed.max(by_clock) + (1 << 32);

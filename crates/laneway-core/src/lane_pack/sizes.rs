@@ -5,14 +5,14 @@ use super::{Column, LanePack};
 use crate::ids::LaneId;
 
 #[derive(Debug, Default)]
-pub(crate) struct PackSizes {
+pub(crate) struct LanePackSizes {
     len: usize,
     /// The ids, heads and message counts that `bytes` was measured for.
     lanes: [Column; 3],
     bytes: Column,
 }
 
-impl PackSizes {
+impl LanePackSizes {
     /// Measures the lanes that have changed since the last call.
     pub(crate) fn update(&mut self, pack: &LanePack, mut measure: impl FnMut(LaneId) -> u64) {
         let (old, new) = (self.lanes.each_ref(), [&pack.id, &pack.head, &pack.messages]);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controls::ControlOp;
 use super::forms::receive_op;
-use super::jobs::{DeleteRecords, Keep, NewPack, NewRecordPack, PackDormant, PackedEntries};
+use super::jobs::{DeleteRecords, Keep, MakeJobsDormant, NewLegacyPack, NewRecordPack, PackedEntries};
 use super::settlement::SettlePart;
 use super::workflows::WorkflowCommand;
 use super::{
@@ -37,9 +37,9 @@ pub enum MessageCommand {
     /// Needs feature level 5.
     DeleteRecords(DeleteRecords),
     /// Needs feature level 5.
-    PackJobs(Vec<NewPack>),
+    StoreLegacyPacks(Vec<NewLegacyPack>),
     /// Needs feature level 7.
-    PackDormant(PackDormant),
+    MakeJobsDormant(MakeJobsDormant),
     /// Leaves it to the leader's memory account to limit the records of jobs. Needs feature level 8.
     RaiseRecordLimits,
     /// From now on, a dormant job that is cancelled by its id stays dormant, and messages that were deleted
@@ -75,9 +75,9 @@ impl MessageCommand {
             | Self::FreeCancels
             | Self::KeepJobs => Vec::new(),
             Self::Workflow(command) => command.blocks_mut(),
-            Self::PackJobs(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
+            Self::StoreLegacyPacks(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
             Self::StorePacks(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
-            Self::PackDormant(command) => command.attempts.iter_mut().map(|new| &mut new.block).collect(),
+            Self::MakeJobsDormant(command) => command.attempts.iter_mut().map(|new| &mut new.block).collect(),
             Self::Queue { operation, .. } => Self::blocks_of(operation),
         }
     }

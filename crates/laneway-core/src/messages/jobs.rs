@@ -2,12 +2,13 @@
 
 mod details;
 mod dormant;
+mod legacy_packs;
 mod listing;
 mod lists;
 mod pack_filter;
 mod pack_frame;
+mod pack_policy;
 mod pack_search;
-mod packs;
 mod record_packs;
 mod retry;
 mod sleep;
@@ -23,12 +24,13 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::details::*;
 pub use self::dormant::*;
+pub use self::legacy_packs::*;
 pub use self::listing::*;
 pub use self::lists::*;
 pub use self::pack_filter::*;
 pub use self::pack_frame::*;
+pub use self::pack_policy::*;
 pub use self::pack_search::*;
-pub use self::packs::*;
 pub use self::record_packs::*;
 pub use self::retry::*;
 pub use self::sleep::*;

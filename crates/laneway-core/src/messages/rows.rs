@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::controls::{ControlState, Controls, KeyRate, SlotKey};
 use super::jobs::{
-    DormantPack, JobDetails, JobId, JobLists, JobPack, JobRecord, JobStart, PackId, RecordPack, SleepState,
-    StoredAttempts,
+    DormantJobPack, JobDetails, JobId, JobLists, JobRecord, JobStart, LegacyPack, PackId, RecordPack,
+    SleepState, StoredAttempts,
 };
 use super::workflows::{Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
@@ -88,8 +88,8 @@ pub enum MessageKey {
     Source(SlotKey),
     JobRecord(JobId),
     Workflow(WorkflowId),
-    JobPack(u32),
-    DormantPack(u32),
+    LegacyPack(u32),
+    DormantJobPack(u32),
     RaisedLimits,
     FreeCancels,
     RecordPack(PackId),
@@ -116,10 +116,10 @@ pub enum MessageRow {
     Workflow(Box<Workflow>),
     /// Under the key `JobRecord`, for a record that has details.
     DetailedJob(Box<JobRecord>, Box<JobDetails>),
-    JobPack(Box<JobPack>),
+    LegacyPack(Box<LegacyPack>),
     /// Under the key `JobRecord`, for a record whose start is not the default.
     StartingJob(Box<JobRecord>, Option<Box<JobDetails>>, JobStart),
-    DormantPack(Box<DormantPack>),
+    DormantJobPack(Box<DormantJobPack>),
     /// Under the key `JobRecord`, for a record whose earlier attempts are on disk.
     ReplayedJob(
         Box<JobRecord>,

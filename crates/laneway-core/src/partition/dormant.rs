@@ -27,7 +27,7 @@ pub use sizes::LaneSizes;
 pub(super) use whole_queue::listed_cursors;
 
 /// A pack holds its queue's dormant lanes from this id up to the next pack's, within one slot.
-pub(super) type PackKey = (QueueId, LaneId);
+pub(super) type LanePackKey = (QueueId, LaneId);
 
 impl PartitionMachine {
     /// Whether the lane is awake, and a pack could hold all of its state.
@@ -79,7 +79,7 @@ impl PartitionMachine {
     }
 
     /// `changed` has the packs that are out of the ready order until the command ends.
-    fn pack_lane(&mut self, id: LaneId, changed: &mut BTreeSet<PackKey>) {
+    fn pack_lane(&mut self, id: LaneId, changed: &mut BTreeSet<LanePackKey>) {
         let (mut lane, start) = (self.tables.lanes[&id].clone(), self.lane_start(id));
         // Its delays have ended.
         lane.unripe = None;
@@ -101,7 +101,7 @@ impl PartitionMachine {
     }
 
     /// The pack for a lane. It is created or split if necessary.
-    fn make_room(&mut self, queue: QueueId, id: LaneId, changed: &mut BTreeSet<PackKey>) -> PackKey {
+    fn make_room(&mut self, queue: QueueId, id: LaneId, changed: &mut BTreeSet<LanePackKey>) -> LanePackKey {
         let Some((key, pack)) = self.pack_for(queue, id) else {
             let key = (queue, LaneId::new(id.slot(), 0));
             self.add_pack(key, LanePack::new(self.index.queues[&queue].groups.len()));
@@ -126,13 +126,13 @@ impl PartitionMachine {
         if id < first { key } else { (queue, first) }
     }
 
-    fn add_pack(&mut self, key: PackKey, pack: LanePack) {
+    fn add_pack(&mut self, key: LanePackKey, pack: LanePack) {
         self.touch(RowKey::LanePack(key.0, key.1));
         let replaced = self.tables.packs.insert(key, Box::new(pack));
         assert!(replaced.is_none(), "pack {key:?} is replaced");
     }
 
-    fn pack_mut(&mut self, key: PackKey) -> &mut LanePack {
+    fn pack_mut(&mut self, key: LanePackKey) -> &mut LanePack {
         self.touch(RowKey::LanePack(key.0, key.1));
         self.tables
             .packs
@@ -235,7 +235,7 @@ impl PartitionMachine {
             | Command::DeleteGroup(_)
             | Command::Controls(ControlCommand::Put(..))
             | Command::Split(_)
-            | Command::PackLanes(_)
+            | Command::MakeLanesDormant(_)
             // These change no lane.
             | Command::DeleteQueue(_)
             | Command::DeleteDeadLetter(_)

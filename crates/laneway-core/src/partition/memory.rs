@@ -306,7 +306,7 @@ impl PartitionMachine {
             | Command::Sweep(_)
             | Command::Trim(_)
             | Command::ReclaimLanes(_)
-            | Command::PackLanes(_)
+            | Command::MakeLanesDormant(_)
             | Command::State(StateCommand::DropStreamState { .. })
             // The catalog or the first phase has admitted these.
             | Command::PutQueue(_)

@@ -52,7 +52,9 @@ use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{ControlState, Controls, KeyRate, SlotKey};
-use crate::messages::jobs::{DormantPack, JobEnd, JobId, JobLists, JobPack, JobRecord, PackId, RecordPack};
+use crate::messages::jobs::{
+    DormantJobPack, JobEnd, JobId, JobLists, JobRecord, LegacyPack, PackId, RecordPack,
+};
 use crate::messages::workflows::{Workflow, WorkflowId};
 use crate::messages::{
     IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation, Position,
@@ -88,9 +90,9 @@ pub struct MessageTables {
     sources: BTreeMap<SlotKey, u64>,
     records: BTreeMap<JobId, Box<JobRecord>>,
     workflows: BTreeMap<WorkflowId, Workflow>,
-    packs: BTreeMap<u32, Box<JobPack>>,
+    legacy_packs: BTreeMap<u32, Box<LegacyPack>>,
     record_packs: BTreeMap<PackId, Box<RecordPack>>,
-    dormant: BTreeMap<u32, Box<DormantPack>>,
+    dormant: BTreeMap<u32, Box<DormantJobPack>>,
     lists: BTreeMap<JobId, Box<JobLists>>,
     has_raised_limits: bool,
     has_free_cancels: bool,
@@ -198,10 +200,12 @@ impl Engine<'_> {
             MessageCommand::PutQueue(queue) => self.put_queue(queue),
             MessageCommand::Trim => self.trim(),
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
-            MessageCommand::PackJobs(packs) => packs.iter().for_each(|pack| self.pack_jobs(pack)),
+            MessageCommand::StoreLegacyPacks(packs) => {
+                packs.iter().for_each(|pack| self.store_legacy_pack(pack))
+            }
             MessageCommand::StorePacks(packs) => packs.into_iter().for_each(|pack| self.store_pack(pack)),
             MessageCommand::DeletePacked(entries) => return Ok(self.delete_packed(&entries)),
-            MessageCommand::PackDormant(command) => self.pack_dormant(&command),
+            MessageCommand::MakeJobsDormant(command) => self.make_jobs_dormant(&command),
             MessageCommand::RaiseRecordLimits => {
                 self.touch(MessageKey::RaisedLimits);
                 self.tables.has_raised_limits = true;

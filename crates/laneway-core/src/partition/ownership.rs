@@ -52,9 +52,9 @@ impl PartitionMachine {
                 | MessageCommand::RaiseRecordLimits
                 | MessageCommand::FreeCancels
                 | MessageCommand::KeepJobs
-                | MessageCommand::PackJobs(_)
+                | MessageCommand::StoreLegacyPacks(_)
                 | MessageCommand::StorePacks(_)
-                | MessageCommand::PackDormant(_),
+                | MessageCommand::MakeJobsDormant(_),
             )
             | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })
             | Command::Claim(_)
@@ -74,7 +74,7 @@ impl PartitionMachine {
             | Command::Trim(_)
             | Command::Controls(_)
             | Command::ReclaimLanes(_)
-            | Command::PackLanes(_)
+            | Command::MakeLanesDormant(_)
             | Command::FinishBundle(_)
             | Command::ForgetBundle(_)
             | Command::Recovery(_)

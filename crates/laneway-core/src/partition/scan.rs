@@ -14,12 +14,12 @@ const LANE_COST: usize = 10;
 pub struct LaneScan {
     next: Option<(QueueId, LaneId)>,
     last_queue: QueueId,
-    packs: Packs,
+    packs: LanePacks,
 }
 
 /// The packs of dormant lanes that a scan visits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Packs {
+enum LanePacks {
     All,
     WithUnsettled,
     WithEmpty,
@@ -42,7 +42,7 @@ impl LaneScan {
         Self {
             next: Some((queue.unwrap_or(QueueId(0)), LaneId(0))),
             last_queue: queue.unwrap_or(QueueId(u64::MAX)),
-            packs: Packs::All,
+            packs: LanePacks::All,
         }
     }
 
@@ -51,7 +51,7 @@ impl LaneScan {
         Self {
             next: Some((queue, first)),
             last_queue: queue,
-            packs: Packs::All,
+            packs: LanePacks::All,
         }
     }
 
@@ -59,7 +59,7 @@ impl LaneScan {
     #[must_use]
     pub fn for_unsettled(self) -> Self {
         Self {
-            packs: Packs::WithUnsettled,
+            packs: LanePacks::WithUnsettled,
             ..self
         }
     }
@@ -68,7 +68,7 @@ impl LaneScan {
     #[must_use]
     pub fn for_awake_or_empty(self) -> Self {
         Self {
-            packs: Packs::WithEmpty,
+            packs: LanePacks::WithEmpty,
             ..self
         }
     }
@@ -91,9 +91,9 @@ impl LaneScan {
         };
         let packs = self.packs;
         let is_wanted = |pack: &LanePack| match packs {
-            Packs::All => true,
-            Packs::WithUnsettled => pack.may_have_unsettled(),
-            Packs::WithEmpty => pack.may_have_empty(),
+            LanePacks::All => true,
+            LanePacks::WithUnsettled => pack.may_have_unsettled(),
+            LanePacks::WithEmpty => pack.may_have_empty(),
         };
         for (&queue, index) in machine.index.queues.range(first_queue..=self.last_queue) {
             let first = if queue == first_queue {

@@ -133,9 +133,13 @@ impl PartitionMachine {
             RowKey::Messages(MessageKey::KeyRate(key) | MessageKey::Source(key)) => Some(key.slot),
             RowKey::Messages(MessageKey::JobRecord(id) | MessageKey::JobLists(id)) => Some(id.slot()),
             RowKey::Messages(MessageKey::Workflow(id)) => Some(id.slot()),
-            RowKey::Messages(MessageKey::JobPack(number)) => Some(self.messages().pack_slot(number)),
+            RowKey::Messages(MessageKey::LegacyPack(number)) => {
+                Some(self.messages().legacy_pack_slot(number))
+            }
             RowKey::Messages(MessageKey::RecordPack(id)) => Some(id.slot),
-            RowKey::Messages(MessageKey::DormantPack(number)) => Some(self.messages().dormant_slot(number)),
+            RowKey::Messages(MessageKey::DormantJobPack(number)) => {
+                Some(self.messages().dormant_slot(number))
+            }
             RowKey::Controls(ControlKey::History(key)) => Some(key.lane().slot()),
             RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),
             RowKey::Settled(number) => self.tables.settled.get(number).map(|row| row.lane.slot()),

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use super::MessageTables;
 use super::controls::ControlTable;
-use super::dormant::PackKey;
+use super::dormant::LanePackKey;
 use super::kept_table::KeptTable;
 use super::state::StateTable;
 use crate::command::NackContext;
@@ -29,7 +29,7 @@ pub(super) struct Tables {
     pub(super) tombstones: BTreeMap<QueueId, TombstoneRow>,
     /// The lanes that are awake.
     pub(super) lanes: BTreeMap<LaneId, LaneRow>,
-    pub(super) packs: BTreeMap<PackKey, Box<LanePack>>,
+    pub(super) packs: BTreeMap<LanePackKey, Box<LanePack>>,
     pub(super) dead_letters: BTreeMap<DeadLetterId, DeadLetter>,
     pub(super) requests: KeptTable<RequestRow>,
     pub(super) settled: KeptTable<SettledRow>,

@@ -191,19 +191,19 @@ impl ListJobs {
             .iter_mut()
             .filter_map(|(_, located)| match located {
                 Located::Record(job) => Some((job.id, &mut job.record)),
-                Located::Packed(..) => None,
+                Located::Legacy(..) => None,
             })
             .collect();
         leader.join_attempts(records).await?;
         let packed = jobs.iter().filter_map(|(_, located)| match located {
-            Located::Packed(id, frame) => Some((*id, *frame)),
+            Located::Legacy(id, frame) => Some((*id, *frame)),
             Located::Record(_) => None,
         });
         let mut packed = leader.unpack(packed.collect(), keep).await?;
         let jobs = jobs.into_iter().filter_map(|(key, located)| {
             let status = match located {
                 Located::Record(job) => JobStatus::without_values(*job),
-                Located::Packed(id, _) => packed.remove(&id)?,
+                Located::Legacy(id, _) => packed.remove(&id)?,
             };
             let matches = filter
                 .name

@@ -181,7 +181,7 @@ impl<'a> Pass<'a> {
             error = leader.run_rounds(now).await.err().or(error);
         }
         if work.has_packable_jobs {
-            let packed = Box::pin(leader.pack_dormant(owner.dormant_policy())).await;
+            let packed = Box::pin(leader.make_jobs_dormant(owner.dormant_policy())).await;
             error = packed.err().or(error);
         }
         self.error = error;

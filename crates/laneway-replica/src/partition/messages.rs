@@ -258,8 +258,8 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             .iter()
             .map(|pack| size_of_val(pack.plan.sources.as_slice()) + 3 * usize::from(pack.summary.count))
             .sum(),
-        MessageCommand::PackDormant(command) => size_of_val(command.spans.as_slice()),
-        MessageCommand::PackJobs(packs) => packs
+        MessageCommand::MakeJobsDormant(command) => size_of_val(command.spans.as_slice()),
+        MessageCommand::StoreLegacyPacks(packs) => packs
             .iter()
             .map(|pack| pack.jobs.len() * size_of::<JobKey>())
             .sum(),

@@ -69,11 +69,11 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::Controls(ControlCommand::History(_))
         | Command::Messages(
             MessageCommand::Workflow(_)
-            | MessageCommand::PackJobs(_)
+            | MessageCommand::StoreLegacyPacks(_)
             | MessageCommand::StorePacks(_)
-            | MessageCommand::PackDormant(_),
+            | MessageCommand::MakeJobsDormant(_),
         )
-        | Command::PackLanes(_)
+        | Command::MakeLanesDormant(_)
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
             operation,

@@ -312,7 +312,7 @@ fn listed_bytes(command: &Command) -> usize {
         Command::Controls(ControlCommand::History(HistoryCommand::Describe(_, details))) => {
             details.class.len() + details.stack.len()
         }
-        Command::PackLanes(lanes) => 8 * lanes.len(),
+        Command::MakeLanesDormant(lanes) => 8 * lanes.len(),
         Command::Trim(trim) => 16 * trim.lanes.len(),
         Command::Seek(Seek {
             to: SeekTo::Offsets(lanes),

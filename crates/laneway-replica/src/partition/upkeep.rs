@@ -117,7 +117,7 @@ impl Running {
             Visit::Next
         });
         if !idle.is_empty() {
-            self.propose_internal(Command::PackLanes(idle));
+            self.propose_internal(Command::MakeLanesDormant(idle));
         }
         if !empty.is_empty() {
             self.propose_internal(Command::ReclaimLanes(ReclaimLanes { lanes: empty }));

@@ -128,14 +128,14 @@ impl MessageModel {
                 }
             }
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
-            MessageCommand::PackJobs(_) => self.pack_jobs(false),
+            MessageCommand::StoreLegacyPacks(_) => self.pack_jobs(false),
             MessageCommand::StorePacks(_) => {
                 self.pack_workflows();
                 self.pack_jobs(true);
             }
             MessageCommand::DeletePacked(_) => reply = self.delete_packed(),
             // Nobody can tell a dormant job from another.
-            MessageCommand::PackDormant(_) => {}
+            MessageCommand::MakeJobsDormant(_) => {}
             // No history is long enough to reach either limit.
             MessageCommand::RaiseRecordLimits => {}
             // It changes only a limit, and which jobs are dormant.

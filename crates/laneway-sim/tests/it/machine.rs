@@ -358,8 +358,8 @@ fn check(plan: &Plan, notes: &mut Vec<String>) -> TestCaseResult {
                 .filter(|(_, turn)| turn % 3 > 0);
             let lanes: Vec<_> = lanes.map(|(lane, _)| lane.id).collect();
             if lanes.iter().any(|lane| run.machine.can_pack(*lane)) {
-                notes.push(format!("  PackLanes({lanes:?})"));
-                run.apply(Command::PackLanes(lanes))?;
+                notes.push(format!("  MakeLanesDormant({lanes:?})"));
+                run.apply(Command::MakeLanesDormant(lanes))?;
             }
             if let Some(command) = run.world.command(act, &run.dump) {
                 notes.push(format!("  {command:?}"));

@@ -95,7 +95,7 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
         }
         if generator.has_workflows && (seed % 6 != 5 || step.is_multiple_of(21)) {
             generator
-                .pack_dormant()
+                .make_jobs_dormant()
                 .map_err(|why| format!("seed {seed}, packing at step {step}: {why}"))?;
         }
         if generator.has_workflows && seed % 4 != 3 {

@@ -20,7 +20,7 @@ const QUEUE: QueueId = QueueId(1);
 fn pack_lanes_is_golden() {
     let entry = Entry {
         stamps: Stamps::default(),
-        commands: vec![Command::PackLanes(vec![LaneId(3), LaneId(1 << 30)])],
+        commands: vec![Command::MakeLanesDormant(vec![LaneId(3), LaneId(1 << 30)])],
         blob: Bytes::new(),
     };
     let stored = golden("entry-pack-lanes-v2.bin", &encode_entry(origin(), &entry));
@@ -124,7 +124,7 @@ fn a_stored_pack_holds_the_lanes_that_were_packed() {
         machine.apply(command);
     }
     let awake = machine.dump();
-    machine.apply(Command::PackLanes(
+    machine.apply(Command::MakeLanesDormant(
         awake.lanes.iter().map(|lane| lane.id).collect(),
     ));
     machine.begin_checkpoint(true);

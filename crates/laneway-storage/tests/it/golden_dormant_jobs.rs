@@ -23,7 +23,7 @@ fn block(bytes: u32) -> Block {
 
 #[test]
 fn pack_dormant_is_golden() {
-    let command = PackDormant {
+    let command = MakeJobsDormant {
         attempts: vec![NewAttempts {
             id: JobId(1),
             ended: WallTime(2),
@@ -34,7 +34,7 @@ fn pack_dormant_is_golden() {
     };
     let entry = Entry {
         stamps: Stamps::default(),
-        commands: vec![Command::Messages(MessageCommand::PackDormant(command))],
+        commands: vec![Command::Messages(MessageCommand::MakeJobsDormant(command))],
         blob: "frame".into(),
     };
     let stored = golden("dormant-jobs-entry-1.bin", &encode_entry(origin(), &entry));
@@ -167,11 +167,11 @@ fn stored_packs_hold_the_jobs_that_became_dormant() {
         receives: record.attempts,
         block: block(30),
     });
-    let command = PackDormant {
+    let command = MakeJobsDormant {
         attempts: attempts.collect(),
         spans: due.spans,
     };
-    apply(&mut machine, MessageCommand::PackDormant(command));
+    apply(&mut machine, MessageCommand::MakeJobsDormant(command));
     let replay = Transfer {
         receipt: first_of(&machine, DEAD),
         to: Some((QUEUE, block(0))),
@@ -267,7 +267,7 @@ fn stored_rows_hold_sleeps_and_signals() {
         includes_delayed: false,
     };
     for command in [
-        MessageCommand::PackDormant(PackDormant {
+        MessageCommand::MakeJobsDormant(MakeJobsDormant {
             attempts: Vec::new(),
             spans: vec![from],
         }),

@@ -59,7 +59,7 @@ fn commands_of_record_packs_are_golden() {
         keep_seconds: 60,
         sources: vec![
             PackSource::Record((WallTime(21), JobId(7))),
-            PackSource::JobPack {
+            PackSource::LegacyPack {
                 number: 2,
                 frame,
                 jobs: 4,

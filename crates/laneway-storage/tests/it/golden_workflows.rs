@@ -287,7 +287,7 @@ fn detailed(arguments: Block) -> [MessageCommand; 4] {
         panic!("the commands have changed")
     };
     let keeps = vec![Keep::Detailed(44, Box::new(options.clone()))];
-    let pack = NewPack {
+    let pack = NewLegacyPack {
         jobs: vec![(WallTime(45), JOB)],
         block: arguments,
     };
@@ -295,7 +295,7 @@ fn detailed(arguments: Block) -> [MessageCommand; 4] {
         MessageCommand::Workflow(WorkflowCommand::CreateDetailed(new, vec![options.clone()])),
         MessageCommand::Workflow(WorkflowCommand::AddDetailed(id, receipt, jobs, vec![options])),
         MessageCommand::on(QUEUE, Operation::Control(ControlOp::SendKept(send, items, keeps))),
-        MessageCommand::PackJobs(vec![pack]),
+        MessageCommand::StoreLegacyPacks(vec![pack]),
     ]
 }
 
@@ -368,7 +368,7 @@ fn rows_of_detailed_jobs_are_golden() {
         waited_us: 56,
         attempts: ends.map(attempt).into(),
     };
-    let pack = JobPack {
+    let pack = LegacyPack {
         slot: JOB.slot(),
         queue: QUEUE,
         project: "shop".into(),
@@ -379,7 +379,7 @@ fn rows_of_detailed_jobs_are_golden() {
         bytes_each: 59,
         first: (WallTime(60), JOB),
         newest: WallTime(61),
-        jobs: vec![PackedJob {
+        jobs: vec![LegacyJob {
             id: JOB,
             ended: WallTime(62),
             sent_and_name: 63,
@@ -390,7 +390,7 @@ fn rows_of_detailed_jobs_are_golden() {
             MessageKey::JobRecord(JOB),
             MessageRow::DetailedJob(Box::new(records().remove(0)), Box::new(details)),
         ),
-        (MessageKey::JobPack(64), MessageRow::JobPack(Box::new(pack))),
+        (MessageKey::LegacyPack(64), MessageRow::LegacyPack(Box::new(pack))),
     ];
     // A chosen id must lead to its record in every release.
     let stored = (rows, JobId::of_chosen("shop", 65));

@@ -31,7 +31,7 @@ const ENDS: [Option<JobEnd>; 8] = [
 
 /// Moves attempts to disk, and then packs the jobs of these spans that have none in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PackDormant {
+pub struct MakeJobsDormant {
     pub attempts: Vec<NewAttempts>,
     pub spans: Vec<Position>,
 }
@@ -47,7 +47,7 @@ pub struct DormantPolicy {
     pub is_eager: bool,
 }
 
-/// What a leader needs for one [`PackDormant`].
+/// What a leader needs for one [`MakeJobsDormant`].
 #[derive(Debug, Default)]
 pub struct DormantDue {
     pub spans: Vec<Position>,
@@ -102,9 +102,10 @@ struct Template {
     is_truncated: Extended,
 }
 
-/// Jobs of one span in the order of their offsets. Methods name a job by its index, `at`.
+/// A *dormant job pack*: the unread and dead jobs of one span in one row in memory, in the order of their
+/// offsets. Methods name a job by its index, `at`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct DormantPack {
+pub struct DormantJobPack {
     pub(crate) span: Position,
     pub(crate) ids: Vec<JobId>,
     /// How many of the jobs still have their message.
@@ -130,7 +131,7 @@ impl Position {
 }
 
 impl JobRecord {
-    /// Whether a [`DormantPack`] can hold all of it.
+    /// Whether a [`DormantJobPack`] can hold all of it.
     pub(crate) fn fits_pack(&self) -> bool {
         self.details
             .as_ref()
@@ -158,7 +159,7 @@ impl JobRecord {
     }
 }
 
-impl DormantPack {
+impl DormantJobPack {
     pub(crate) fn new(span: Position) -> Self {
         Self {
             span,

@@ -27,7 +27,7 @@ pub struct JobFilter {
 pub enum Located {
     Record(Box<JobView>),
     /// In this frame of its slot's value lane.
-    Packed(JobId, Offset),
+    Legacy(JobId, Offset),
 }
 
 /// Jobs in descending order, and the place after which there may be more.

@@ -3,6 +3,10 @@
 //! A *record pack* is one frame of a slot's value lane, so it moves with splits, snapshots and backups. Its
 //! records share their project and `keep`, and may be of any queue. The machine never reads the frame: the
 //! leader does, and writes what it found into the command.
+//!
+//! A type whose name begins with `Pack` belongs to record packs. The other kinds are always named in full:
+//! [`LanePack`](crate::lane_pack::LanePack), [`DormantJobPack`](super::DormantJobPack) and
+//! [`LegacyPack`](super::LegacyPack).
 
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +59,7 @@ impl PackSummary {
     }
 }
 
+/// A *record pack* as the machine has it: what a reader needs to choose its frame on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RecordPack {
     pub project: Box<str>,
@@ -117,7 +122,7 @@ fn is_set(bits: &[u8], index: u16) -> bool {
 pub enum PackSource {
     Record(JobKey),
     /// A pack of feature level 5. Its number may be used again, and its frame may not.
-    JobPack {
+    LegacyPack {
         number: u32,
         frame: Offset,
         jobs: u16,

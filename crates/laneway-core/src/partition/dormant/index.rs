@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::PackKey;
+use super::LanePackKey;
 use crate::ids::{LANE_SEQUENCE_BITS, LANE_SEQUENCE_MAX, LaneId, QueueId, Slot};
 use crate::lane_pack::LanePack;
 use crate::partition::index::name_hash;
@@ -127,7 +127,7 @@ impl DormantIndex {
 
 impl PartitionMachine {
     /// Puts a pack into the ready order of each group, unless its queue is deleted.
-    pub(super) fn index_ready(&mut self, key: PackKey) {
+    pub(super) fn index_ready(&mut self, key: LanePackKey) {
         self.for_each_ready(key, |ready, first, lanes| {
             ready.firsts.insert(first);
             ready.lanes += lanes;
@@ -135,7 +135,7 @@ impl PartitionMachine {
     }
 
     /// Takes it out again. Call it before the pack changes.
-    pub(super) fn unindex_ready(&mut self, key: PackKey) {
+    pub(super) fn unindex_ready(&mut self, key: LanePackKey) {
         self.for_each_ready(key, |ready, first, lanes| {
             let was_indexed = ready.firsts.remove(&first);
             assert!(was_indexed, "pack {key:?} is missing from the ready order");
@@ -143,7 +143,7 @@ impl PartitionMachine {
         });
     }
 
-    fn for_each_ready(&mut self, key: PackKey, visit: impl Fn(&mut DormantReady, (u64, LaneId), usize)) {
+    fn for_each_ready(&mut self, key: LanePackKey, visit: impl Fn(&mut DormantReady, (u64, LaneId), usize)) {
         let Some(queue) = self.index.queues.get_mut(&key.0) else {
             return;
         };
@@ -186,7 +186,7 @@ impl PartitionMachine {
         Ok(())
     }
 
-    fn fits_other_rows(&self, key @ (queue, first): PackKey, pack: &LanePack) -> bool {
+    fn fits_other_rows(&self, key @ (queue, first): LanePackKey, pack: &LanePack) -> bool {
         let last = pack.id(pack.positions().len() - 1);
         let has_queue = match self.index.queues.get(&queue) {
             Some(index) => index.groups.len() == pack.groups().len(),

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::PackKey;
+use super::LanePackKey;
 use crate::ids::{LANE_SEQUENCE_MAX, LaneId, Offset, QueueId, Slot};
 use crate::lane_pack::LanePack;
 use crate::partition::query::view;
@@ -15,7 +15,7 @@ const PACK_LANES_MIN: usize = 4;
 /// A lane in its pack.
 #[derive(Clone, Copy)]
 pub(in crate::partition) struct Dormant<'a> {
-    pub(in crate::partition) key: PackKey,
+    pub(in crate::partition) key: LanePackKey,
     pub(in crate::partition) pack: &'a LanePack,
     pub(in crate::partition) at: usize,
 }
@@ -108,7 +108,7 @@ impl PartitionMachine {
     }
 
     /// The pack whose range includes `id`.
-    pub(super) fn pack_for(&self, queue: QueueId, id: LaneId) -> Option<(PackKey, &LanePack)> {
+    pub(super) fn pack_for(&self, queue: QueueId, id: LaneId) -> Option<(LanePackKey, &LanePack)> {
         let (key, pack) = self.tables.packs.range(..=(queue, id)).next_back()?;
         (key.0 == queue && key.1.slot() == id.slot()).then_some((*key, pack))
     }
@@ -118,7 +118,7 @@ impl PartitionMachine {
         &self,
         queue: QueueId,
         first: LaneId,
-    ) -> impl Iterator<Item = (PackKey, &LanePack)> {
+    ) -> impl Iterator<Item = (LanePackKey, &LanePack)> {
         let from = self.pack_for(queue, first).map_or((queue, first), |(key, _)| key);
         self.tables
             .packs

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::PackKey;
+use super::LanePackKey;
 use crate::ids::{LaneId, QueueId};
-use crate::lane_pack::PackSizes;
+use crate::lane_pack::LanePackSizes;
 use crate::partition::PartitionMachine;
 
 /// About how many awake lanes one step measures, and how many packs and dormant lanes.
@@ -12,7 +12,7 @@ const STEP_MAX: usize = 512;
 
 /// One replica's cache.
 #[derive(Debug, Default)]
-pub struct LaneSizes(BTreeMap<PackKey, PackSizes>);
+pub struct LaneSizes(BTreeMap<LanePackKey, LanePackSizes>);
 
 impl LaneSizes {
     /// The sum of `measure` over some lanes from `first` on, and where the next step starts, if any.

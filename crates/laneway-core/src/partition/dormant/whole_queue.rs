@@ -1,6 +1,6 @@
 //! Changes all lanes of a queue, as a new group, a seek or a pause does, without waking the dormant ones.
 
-use super::PackKey;
+use super::LanePackKey;
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::lane_offsets::LaneOffsets;
 use crate::lane_pack::{Cursors, LanePack};
@@ -13,7 +13,7 @@ use crate::time::WallTime;
 #[must_use]
 pub(in crate::partition) struct QueueChange {
     queue: QueueId,
-    packs: Vec<PackKey>,
+    packs: Vec<LanePackKey>,
 }
 
 impl PartitionMachine {
@@ -81,7 +81,7 @@ impl PartitionMachine {
     }
 
     /// Adds a pack to the sums and the ready order of its queue, unless that is deleted.
-    pub(super) fn count_pack(&mut self, key: PackKey) {
+    pub(super) fn count_pack(&mut self, key: LanePackKey) {
         self.index_ready(key);
         if let Some(index) = self.index.queues.get_mut(&key.0) {
             let share = share(&self.tables.packs[&key], index);

@@ -32,9 +32,9 @@ impl MessageTables {
             MessageKey::JobRecord(id) => self.records.contains_key(&id),
             MessageKey::JobLists(id) => self.lists.contains_key(&id),
             MessageKey::Workflow(id) => self.workflows.contains_key(&id),
-            MessageKey::JobPack(number) => self.packs.contains_key(&number),
+            MessageKey::LegacyPack(number) => self.legacy_packs.contains_key(&number),
             MessageKey::RecordPack(id) => self.record_packs.contains_key(&id),
-            MessageKey::DormantPack(number) => self.dormant.contains_key(&number),
+            MessageKey::DormantJobPack(number) => self.dormant.contains_key(&number),
         }
     }
 
@@ -80,9 +80,9 @@ impl MessageTables {
                     None => MessageRow::JobRecord(record),
                 }
             }
-            MessageKey::JobPack(number) => MessageRow::JobPack(self.packs[&number].clone()),
+            MessageKey::LegacyPack(number) => MessageRow::LegacyPack(self.legacy_packs[&number].clone()),
             MessageKey::RecordPack(id) => MessageRow::RecordPack(self.record_packs[&id].clone()),
-            MessageKey::DormantPack(number) => MessageRow::DormantPack(self.dormant[&number].clone()),
+            MessageKey::DormantJobPack(number) => MessageRow::DormantJobPack(self.dormant[&number].clone()),
             MessageKey::JobLists(id) => MessageRow::JobLists(self.lists[&id].clone()),
             MessageKey::Workflow(id) => MessageRow::Workflow(Box::new(self.workflows[&id].clone())),
         })
@@ -132,11 +132,11 @@ impl MessageTables {
                 _ = self.sources.insert(key, row)
             }
             (MessageKey::JobRecord(id), row) => return self.put_record(id, row),
-            (MessageKey::DormantPack(number), MessageRow::DormantPack(row)) if row.is_sound() => {
+            (MessageKey::DormantJobPack(number), MessageRow::DormantJobPack(row)) if row.is_sound() => {
                 self.dormant.insert(number, row);
             }
-            (MessageKey::JobPack(number), MessageRow::JobPack(row)) if row.is_sound() => {
-                self.packs.insert(number, row);
+            (MessageKey::LegacyPack(number), MessageRow::LegacyPack(row)) if row.is_sound() => {
+                self.legacy_packs.insert(number, row);
             }
             (MessageKey::RecordPack(id), MessageRow::RecordPack(row))
                 if id.slot.0 < SLOTS && row.is_sound() =>
@@ -212,9 +212,9 @@ impl MessageTables {
             MessageKey::JobRecord(id) => _ = self.records.remove(&id),
             MessageKey::JobLists(id) => _ = self.lists.remove(&id),
             MessageKey::Workflow(id) => _ = self.workflows.remove(&id),
-            MessageKey::JobPack(number) => _ = self.packs.remove(&number),
+            MessageKey::LegacyPack(number) => _ = self.legacy_packs.remove(&number),
             MessageKey::RecordPack(id) => _ = self.record_packs.remove(&id),
-            MessageKey::DormantPack(number) => _ = self.dormant.remove(&number),
+            MessageKey::DormantJobPack(number) => _ = self.dormant.remove(&number),
         }
     }
 
@@ -255,8 +255,8 @@ impl MessageTables {
             .chain(keys!(&self.sources, MessageKey::Source))
             .chain(keys!(&self.records, MessageKey::JobRecord))
             .chain(keys!(&self.workflows, MessageKey::Workflow))
-            .chain(keys!(&self.packs, MessageKey::JobPack))
-            .chain(keys!(&self.dormant, MessageKey::DormantPack))
+            .chain(keys!(&self.legacy_packs, MessageKey::LegacyPack))
+            .chain(keys!(&self.dormant, MessageKey::DormantJobPack))
             .chain(single(MessageKey::RaisedLimits, self.has_raised_limits))
             .chain(single(MessageKey::FreeCancels, self.has_free_cancels))
             .chain(keys!(&self.record_packs, MessageKey::RecordPack))

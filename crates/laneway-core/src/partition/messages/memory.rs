@@ -11,7 +11,7 @@ use crate::memory::{
 use crate::messages::controls::{ControlItem, ControlOp};
 use crate::messages::forms::{receive_op, settle_op};
 use crate::messages::jobs::{
-    ATTEMPTS_KEPT, DormantPack, JobDetails, JobEnd, JobRecord, Keep, PACKED_JOB_BYTES,
+    ATTEMPTS_KEPT, DormantJobPack, JobDetails, JobEnd, JobRecord, Keep, LEGACY_JOB_BYTES,
 };
 use crate::messages::metadata::Setting;
 use crate::messages::workflows::WorkflowCommand;
@@ -102,10 +102,10 @@ impl WeighedKey for MessageKey {
             Self::Parking(_) => RowKind::Failures,
             Self::JobRecord(_)
             | Self::Workflow(_)
-            | Self::JobPack(_)
+            | Self::LegacyPack(_)
             | Self::RecordPack(_)
             | Self::JobLists(_)
-            | Self::DormantPack(_) => RowKind::Jobs,
+            | Self::DormantJobPack(_) => RowKind::Jobs,
         }
     }
 }
@@ -156,10 +156,14 @@ impl MessageTables {
                 .records
                 .get(&id)
                 .map_or_else(Weight::default, |record| record.weight()),
-            MessageKey::JobPack(number) => self.packs.get(&number).map_or_else(Weight::default, |pack| {
-                let bytes = PACK_BYTES + PACKED_JOB_BYTES * count(pack.jobs.len());
-                Weight::of_queue(pack.queue, Stage::Finished, bytes)
-            }),
+            MessageKey::LegacyPack(number) => {
+                self.legacy_packs
+                    .get(&number)
+                    .map_or_else(Weight::default, |pack| {
+                        let bytes = PACK_BYTES + LEGACY_JOB_BYTES * count(pack.jobs.len());
+                        Weight::of_queue(pack.queue, Stage::Finished, bytes)
+                    })
+            }
             MessageKey::RecordPack(id) => self.record_packs.get(&id).map_or_else(Weight::default, |pack| {
                 let bytes = PACK_BYTES + count(pack.summary.filter.bytes() + pack.deleted.len());
                 Weight::of_queue(pack.queue, Stage::Finished, bytes)
@@ -168,7 +172,7 @@ impl MessageTables {
                 let stage = lists.expires.map_or(Stage::Started, |_| Stage::Finished);
                 Weight::of_queue(lists.queue, stage, LISTS_BYTES + count(lists.project.len()))
             }),
-            MessageKey::DormantPack(number) => self
+            MessageKey::DormantJobPack(number) => self
                 .dormant
                 .get(&number)
                 .map_or_else(Weight::default, |pack| pack.weight()),
@@ -311,7 +315,7 @@ impl JobRecord {
     }
 }
 
-impl DormantPack {
+impl DormantJobPack {
     fn weight(&self) -> Weight {
         let stage = match self.end(0) {
             Some(JobEnd::DeadLettered) => Stage::Dead,
@@ -349,10 +353,10 @@ impl MessageCommand {
             | Self::FreeCancels
             | Self::KeepJobs
             | Self::DeleteRecords(_)
-            | Self::PackJobs(_)
+            | Self::StoreLegacyPacks(_)
             | Self::StorePacks(_)
             | Self::DeletePacked(_)
-            | Self::PackDormant(_) => return Growth::None,
+            | Self::MakeJobsDormant(_) => return Growth::None,
             Self::Workflow(command) => return workflow_growth(command),
             Self::Queue { operation, .. } => operation,
         };

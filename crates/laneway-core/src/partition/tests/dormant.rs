@@ -20,7 +20,7 @@ pub(super) fn names_in_one_slot(count: usize) -> Vec<String> {
 
 fn pack_all(driver: &mut Driver) {
     let lanes = driver.machine.lanes_of(QUEUE).map(|(lane, _)| lane).collect();
-    driver.apply(Command::PackLanes(lanes));
+    driver.apply(Command::MakeLanesDormant(lanes));
 }
 
 fn consume(driver: &mut Driver, group: &str, lanes_max: u16) -> Vec<ClaimedLane> {
@@ -51,7 +51,7 @@ fn a_seek_sets_awake_and_dormant_lanes_to_their_packed_offsets() {
         .map(|name| driver.push(name, 2))
         .collect();
     consume(&mut driver, GROUP, 300);
-    driver.apply(Command::PackLanes(lanes[20..].to_vec()));
+    driver.apply(Command::MakeLanesDormant(lanes[20..].to_vec()));
     let target = |lane: LaneId| Offset(lane.0 % 10);
     let listed: Vec<_> = lanes
         .iter()
@@ -83,7 +83,7 @@ fn a_new_group_wakes_lanes_in_order_as_it_claims_them() {
     let lanes: Vec<_> = names.iter().map(|name| driver.push(name, 2)).collect();
     consume(&mut driver, GROUP, 300);
     // Out of order, so that a pack is split in its middle.
-    driver.apply(Command::PackLanes(
+    driver.apply(Command::MakeLanesDormant(
         (1..300).map(|at| lanes[(at * 7 + 100) % 300]).collect(),
     ));
     assert!(driver.machine.measure_memory() < 300 * 64);
@@ -131,7 +131,7 @@ fn packs_stay_full_when_a_new_group_reads_them() {
             if is_reversed {
                 lanes.reverse();
             }
-            driver.apply(Command::PackLanes(lanes));
+            driver.apply(Command::MakeLanesDormant(lanes));
         }
         let packs = driver.machine.tables.packs.values();
         let lengths: Vec<_> = packs.map(|pack| pack.positions().len()).collect();
@@ -145,7 +145,7 @@ fn sizes_count_each_lane_once_and_measure_a_dormant_one_once() {
     let lanes: Vec<_> = (0..1500)
         .map(|number| driver.push(&number.to_string(), 1))
         .collect();
-    driver.apply(Command::PackLanes(lanes[..900].to_vec()));
+    driver.apply(Command::MakeLanesDormant(lanes[..900].to_vec()));
     let mut sizes = LaneSizes::default();
     let mut sum_and_calls = |machine: &PartitionMachine| {
         let (mut sum, mut next, calls) = (0, Some(LaneId(0)), Cell::new(0));

@@ -296,7 +296,7 @@ impl Fuzz {
 
     fn command(&mut self) -> Command {
         match self.random.below(35) {
-            31.. => Command::PackLanes(self.lanes.clone()),
+            31.. => Command::MakeLanesDormant(self.lanes.clone()),
             26..31 => self.bundle(),
             0..7 => self.push(),
             7..12 => self.claim(),
@@ -546,10 +546,10 @@ fn a_machine_that_packs_its_lanes_replies_like_one_that_never_does() {
                 .heads()
                 .map(|(lane, _)| lane)
                 .filter(|_| !fuzz.random.one_in(3));
-            packing.apply(Command::PackLanes(lanes.collect()));
+            packing.apply(Command::MakeLanesDormant(lanes.collect()));
             dormant += packing.dormant_lanes();
             let command = match fuzz.command() {
-                Command::PackLanes(lanes) => Command::ReclaimLanes(ReclaimLanes { lanes }),
+                Command::MakeLanesDormant(lanes) => Command::ReclaimLanes(ReclaimLanes { lanes }),
                 command => command,
             };
             let [did, should] = [&mut packing, &mut plain].map(|machine| machine.apply(command.clone()));

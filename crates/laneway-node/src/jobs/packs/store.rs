@@ -40,8 +40,8 @@ impl Sources {
                     let is_same = |job: &JobView| job.record.end.is_some_and(|(at, _)| at == ended);
                     all.records.push(tables.job_view(id, now).filter(is_same)?);
                 }
-                PackSource::JobPack { number, frame, .. } => {
-                    let pack = tables.job_pack(number).filter(|pack| pack.frame == frame)?;
+                PackSource::LegacyPack { number, frame, .. } => {
+                    let pack = tables.legacy_pack(number).filter(|pack| pack.frame == frame)?;
                     all.packed.extend(pack.jobs.iter().map(|job| (job.id, frame)));
                 }
                 PackSource::Pack { frame, .. } => {

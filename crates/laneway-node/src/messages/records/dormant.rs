@@ -2,7 +2,7 @@
 
 use laneway_core::messages::MessageCommand;
 use laneway_core::messages::jobs::{
-    DormantPolicy, JobId, JobRecord, JobView, NewAttempts, PackDormant, PastAttempts,
+    DormantPolicy, JobId, JobRecord, JobView, MakeJobsDormant, NewAttempts, PastAttempts,
 };
 use laneway_core::state::value_lane;
 use laneway_replica::memory::policy::Level;
@@ -41,7 +41,7 @@ impl Messages {
 }
 
 impl Leader<'_> {
-    pub(crate) async fn pack_dormant(&self, mut policy: DormantPolicy) -> Result<(), RequestError> {
+    pub(crate) async fn make_jobs_dormant(&self, mut policy: DormantPolicy) -> Result<(), RequestError> {
         if self.fullness().level >= Level::Full {
             policy.awake_max = 0;
         }
@@ -62,11 +62,11 @@ impl Leader<'_> {
                 .into_iter()
                 .filter_map(|(id, record)| write(id, record, &mut blob))
                 .collect();
-            let command = PackDormant {
+            let command = MakeJobsDormant {
                 attempts,
                 spans: due.spans,
             };
-            self.propose(MessageCommand::PackDormant(command), blob.into())
+            self.propose(MessageCommand::MakeJobsDormant(command), blob.into())
                 .await?;
             if !due.is_partial {
                 break;

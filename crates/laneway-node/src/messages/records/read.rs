@@ -213,7 +213,7 @@ impl Leader<'_> {
                 let jobs = self.with_attempts(vec![*job]).await?;
                 self.with_values(jobs, u64::MAX, true).await?.pop()
             }
-            Ok(Located::Packed(id, frame)) => self.unpack(vec![(id, frame)], |all| all).await?.remove(&id),
+            Ok(Located::Legacy(id, frame)) => self.unpack(vec![(id, frame)], |all| all).await?.remove(&id),
         })
     }
 }

@@ -105,7 +105,7 @@ impl Lockstep {
         if let Some(reply) = self.reply_after_end(command)? {
             return Ok(reply);
         }
-        if let MessageCommand::PackDormant(command) = command {
+        if let MessageCommand::MakeJobsDormant(command) = command {
             command
                 .attempts
                 .iter()
@@ -276,7 +276,7 @@ impl Lockstep {
             choices.packed = self.newly_on_disk();
             choices.packed_workflows = self.parts_taken(command, &choices.packed);
         }
-        if let MessageCommand::PackJobs(packs) = command {
+        if let MessageCommand::StoreLegacyPacks(packs) = command {
             let ids = packs.iter().flat_map(|pack| &pack.jobs).map(|(_, id)| *id);
             let is_packed = |id: &JobId| self.machine.messages().stored_job(*id).is_none();
             choices.packed.extend(
@@ -369,7 +369,7 @@ impl Lockstep {
         if expected.is_packed {
             let is_found = matches!(
                 tables.locate_job(id, self.model.now.wall),
-                Some(Located::Packed(..))
+                Some(Located::Legacy(..))
             );
             return same("a packed job is found", is_found, self.model.job(id).is_some());
         }

@@ -38,7 +38,7 @@ impl Generator {
             of_workflows.extend(parts.into_iter().filter(|_| is_stored));
             cases.push(match (is_stored, source) {
                 (false, _) => ", refused",
-                (true, Some(PackSource::JobPack { .. })) => ", converted",
+                (true, Some(PackSource::LegacyPack { .. })) => ", converted",
                 (true, Some(PackSource::Pack { .. })) => ", merged",
                 (true, _) => "",
             });

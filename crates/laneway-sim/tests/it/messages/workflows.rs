@@ -20,7 +20,7 @@ impl Generator {
         let mut queue = row.queue_id();
         let operation = match self.rng.random_range(0..100) {
             0..3 => return Some(MessageCommand::DeleteRecords(self.delete_records())),
-            3..8 => return Some(MessageCommand::PackJobs(vec![self.pack()?])),
+            3..8 => return Some(MessageCommand::StoreLegacyPacks(vec![self.pack()?])),
             8..30 => return self.workflow_command().map(MessageCommand::Workflow),
             30..50 => self.receive(),
             50..72 => Operation::Settle(self.finish_attempts(row)?),
@@ -266,7 +266,7 @@ impl Generator {
     }
 
     /// Mostly the oldest jobs that ended like some job, which is what the engine accepts.
-    fn pack(&mut self) -> Option<NewPack> {
+    fn pack(&mut self) -> Option<NewLegacyPack> {
         let tables = self.pair.machine.messages();
         let ended = self.jobs.iter().filter_map(|id| {
             let record = tables.job_record(*id)?;
@@ -277,7 +277,7 @@ impl Generator {
         let mut jobs: Vec<_> = ended.filter(|it| it.0 == kind).map(|it| it.1).collect();
         jobs.sort_unstable();
         jobs.drain(..usize::from(self.rng.random_ratio(1, 8)));
-        Some(NewPack {
+        Some(NewLegacyPack {
             jobs,
             block: Block::default(),
         })
@@ -331,7 +331,7 @@ impl Generator {
     }
 
     /// Makes every job dormant that can be.
-    pub(super) fn pack_dormant(&mut self) -> Result<(), String> {
+    pub(super) fn make_jobs_dormant(&mut self) -> Result<(), String> {
         let policy = DormantPolicy {
             awake_max: 0,
             attempt_bytes_max: u64::MAX,
@@ -347,11 +347,13 @@ impl Generator {
                 block: Block::default(),
             })
         });
-        let command = PackDormant {
+        let command = MakeJobsDormant {
             attempts: attempts.collect(),
             spans: due.spans,
         };
-        self.pair.apply(&MessageCommand::PackDormant(command)).map(drop)
+        self.pair
+            .apply(&MessageCommand::MakeJobsDormant(command))
+            .map(drop)
     }
 
     /// Notes the jobs that exist, and returns the cases that they and their workflows show to be covered.

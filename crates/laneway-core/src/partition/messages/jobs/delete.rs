@@ -55,7 +55,7 @@ impl MessageTables {
                     });
                     (id.0, matches)
                 });
-                let packed = self.packed_from(JobId(from)).map(|packed| {
+                let packed = self.legacy_jobs_from(JobId(from)).map(|packed| {
                     let matches = *packed.pack.project == *project
                         && queue.is_none_or(|queue| *packed.pack.queue_name == **queue)
                         && is_old_enough(Some(packed.job.ended), filter.age_seconds, now)
@@ -110,10 +110,10 @@ impl Engine<'_> {
         if record.is_some_and(|record| self.tables.is_deletable(&record, age_seconds, self.now.wall)) {
             self.remove_record(id);
             self.remove_lists(id);
-        } else if let Some(packed) = self.tables.live_packed(id, self.now.wall)
+        } else if let Some(packed) = self.tables.live_legacy_job(id, self.now.wall)
             && is_old_enough(Some(packed.job.ended), age_seconds, self.now.wall)
         {
-            self.remove_packed(id);
+            self.remove_legacy_job(id);
             self.remove_lists(id);
         }
     }

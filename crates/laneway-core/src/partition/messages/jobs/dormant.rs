@@ -8,7 +8,7 @@ pub(super) mod index;
 mod query;
 
 use super::tags::free_number;
-use crate::messages::jobs::{DormantPack, JobId, JobRecord, NewAttempts, PackDormant};
+use crate::messages::jobs::{DormantJobPack, JobId, JobRecord, MakeJobsDormant, NewAttempts};
 use crate::messages::{MessageKey, Position};
 use crate::partition::messages::Engine;
 
@@ -20,7 +20,7 @@ pub(super) struct Place {
 }
 
 impl Engine<'_> {
-    pub(crate) fn pack_dormant(&mut self, command: &PackDormant) {
+    pub(crate) fn make_jobs_dormant(&mut self, command: &MakeJobsDormant) {
         for new in &command.attempts {
             self.store_attempts(new);
         }
@@ -96,10 +96,10 @@ impl Engine<'_> {
         let known = self.tables.index.jobs.dormant.spans.get(&span).copied();
         let number = known.unwrap_or_else(|| {
             let number = free_number(&self.tables.dormant, id);
-            self.touch(MessageKey::DormantPack(number));
+            self.touch(MessageKey::DormantJobPack(number));
             self.tables
                 .dormant
-                .insert(number, Box::new(DormantPack::new(span)));
+                .insert(number, Box::new(DormantJobPack::new(span)));
             number
         });
         let record = self.take_record(id);
@@ -110,8 +110,8 @@ impl Engine<'_> {
     }
 
     /// Removes the pack if the edit leaves it empty.
-    fn edit_pack(&mut self, number: u32, edit: impl FnOnce(&mut DormantPack)) {
-        self.touch(MessageKey::DormantPack(number));
+    fn edit_pack(&mut self, number: u32, edit: impl FnOnce(&mut DormantJobPack)) {
+        self.touch(MessageKey::DormantJobPack(number));
         let pack = self
             .tables
             .dormant
@@ -122,7 +122,7 @@ impl Engine<'_> {
         edit(pack);
         index.set_pack(number, pack, true);
         if pack.ids.is_empty() {
-            self.remove_row(MessageKey::DormantPack(number));
+            self.remove_row(MessageKey::DormantJobPack(number));
         }
     }
 }

@@ -8,7 +8,7 @@ use super::dormant::index::DormantIndex;
 use super::record_packs::RecordPackIndex;
 use super::tags::TagIndex;
 use crate::ids::{QueueId, Slot};
-use crate::messages::jobs::{JobEnd, JobId, JobKey, JobPack, JobRecord, JobStart, PACKED_JOB_BYTES};
+use crate::messages::jobs::{JobEnd, JobId, JobKey, JobRecord, JobStart, LEGACY_JOB_BYTES, LegacyPack};
 use crate::messages::workflows::{Member, Phase};
 use crate::messages::{MessageKey, Position};
 use crate::partition::LoadError;
@@ -28,9 +28,9 @@ pub(crate) struct JobIndex {
     pub(super) dead_letters: BTreeSet<(WallTime, JobId)>,
     pub(super) groups: BTreeMap<Group, BTreeSet<JobKey>>,
     /// The numbers of each group's packs, by their first job.
-    pub(super) packs: BTreeMap<Group, BTreeSet<(JobKey, u32)>>,
-    pub(super) packed_ids: TagIndex,
-    pub(super) expiring_packs: BTreeSet<(WallTime, u32)>,
+    pub(super) legacy_packs: BTreeMap<Group, BTreeSet<(JobKey, u32)>>,
+    pub(super) legacy_ids: TagIndex,
+    pub(super) expiring_legacy_packs: BTreeSet<(WallTime, u32)>,
     pub(super) record_packs: RecordPackIndex,
     pub(super) dormant: DormantIndex,
     pub(super) counters: JobCounters,
@@ -124,32 +124,32 @@ impl JobIndex {
             .adjust(queue, record.end.map(|(_, end)| end), 1, exists);
     }
 
-    pub(super) fn set_pack(&mut self, number: u32, pack: &JobPack, exists: bool) {
+    pub(super) fn set_legacy_pack(&mut self, number: u32, pack: &LegacyPack, exists: bool) {
         let group = Group {
             queue: pack.queue,
             end: Some(pack.end),
             packing: Some((pack.slot, pack.keep_seconds)),
         };
-        set_in_group(&mut self.packs, group, (pack.first, number), exists);
+        set_in_group(&mut self.legacy_packs, group, (pack.first, number), exists);
         set_member(
-            &mut self.expiring_packs,
+            &mut self.expiring_legacy_packs,
             (pack.expires(pack.newest), number),
             exists,
         );
         for job in &pack.jobs {
-            self.packed_ids.set(job.id, number, exists);
+            self.legacy_ids.set(job.id, number, exists);
         }
-        self.count_packed(pack, pack.jobs.len() as u64, exists);
+        self.count_legacy_jobs(pack, pack.jobs.len() as u64, exists);
     }
 
-    pub(super) fn count_packed(&mut self, pack: &JobPack, jobs: u64, exists: bool) {
+    pub(super) fn count_legacy_jobs(&mut self, pack: &LegacyPack, jobs: u64, exists: bool) {
         let bytes = jobs * u64::from(pack.bytes_each);
         if exists {
             self.value_bytes += bytes;
         } else {
             self.value_bytes -= bytes;
         }
-        self.count_stored(&pack.project, bytes + jobs * PACKED_JOB_BYTES, exists);
+        self.count_stored(&pack.project, bytes + jobs * LEGACY_JOB_BYTES, exists);
         let queue = (pack.queue, &*pack.project, &*pack.queue_name);
         self.counters.adjust(queue, Some(pack.end), jobs, exists);
     }
@@ -174,8 +174,8 @@ impl MessageTables {
             }
             self.index.set_job(*id, record, &self.pages, true);
         }
-        for (number, pack) in &self.packs {
-            self.index.jobs.set_pack(*number, pack, true);
+        for (number, pack) in &self.legacy_packs {
+            self.index.jobs.set_legacy_pack(*number, pack, true);
         }
         for (id, pack) in &self.record_packs {
             self.index.jobs.set_record_pack(*id, pack, true);

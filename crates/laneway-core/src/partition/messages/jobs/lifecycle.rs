@@ -104,7 +104,11 @@ impl Engine<'_> {
             return Some(*sent);
         }
         let (id, now) = (self.tables.chosen_id(queue, slot, keep)?, self.now.wall);
-        let packed = || self.tables.live_packed(id, now).map(|packed| packed.job.sent());
+        let packed = || {
+            self.tables
+                .live_legacy_job(id, now)
+                .map(|packed| packed.job.sent())
+        };
         self.tables
             .live_record(id, now)
             .map(|record| record.sent)
@@ -128,7 +132,7 @@ impl Engine<'_> {
         match self.tables.stored_job(id).map(|old| old.member) {
             Some(Some(_)) => return,
             Some(None) => self.remove_record(id),
-            None => self.remove_packed(id),
+            None => self.remove_legacy_job(id),
         }
         self.remove_lists(id);
         record.details = keep

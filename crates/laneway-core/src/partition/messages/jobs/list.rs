@@ -4,7 +4,7 @@
 use std::collections::BinaryHeap;
 
 use crate::messages::jobs::{
-    DormantPack, JobEnd, JobFilter, JobId, JobKey, JobState, Listed, Located, PackedJob,
+    DormantJobPack, JobEnd, JobFilter, JobId, JobKey, JobState, LegacyJob, Listed, Located,
 };
 use crate::partition::messages::MessageTables;
 use crate::time::WallTime;
@@ -13,7 +13,7 @@ use crate::time::WallTime;
 const SCAN_MAX: usize = 16_384;
 
 /// Descending. A packed job comes with the number of its pack.
-type Source<'a> = Box<dyn Iterator<Item = (JobKey, Option<(u32, PackedJob)>)> + 'a>;
+type Source<'a> = Box<dyn Iterator<Item = (JobKey, Option<(u32, LegacyJob)>)> + 'a>;
 
 impl JobFilter {
     fn includes(&self, end: Option<JobEnd>, project: &str, queue: &str) -> bool {
@@ -31,7 +31,7 @@ impl JobFilter {
         })
     }
 
-    fn may_include(&self, pack: &DormantPack) -> bool {
+    fn may_include(&self, pack: &DormantJobPack) -> bool {
         pack.queue_names()
             .any(|(project, queue)| self.includes_queue(project, queue))
             && pack.ends().any(|end| self.includes_end(end))
@@ -68,7 +68,7 @@ impl MessageTables {
         let mut sources: Vec<_> = self.sources_of(filter).map(Iterator::peekable).collect();
         let heads = sources.iter_mut().enumerate();
         let mut heads: BinaryHeap<_> = heads.filter_map(|(at, it)| Some((it.peek()?.0, at))).collect();
-        let name_hash = filter.name.as_deref().map(PackedJob::name_hash);
+        let name_hash = filter.name.as_deref().map(LegacyJob::name_hash);
         let (mut found, mut last) = (Vec::new(), None);
         for _ in 0..SCAN_MAX {
             let Some((key, at)) = heads.pop().filter(|((time, _), _)| *time >= filter.since) else {
@@ -80,8 +80,8 @@ impl MessageTables {
                 None => self.matching_record(key.1, filter, states, now),
                 Some((_, job)) if name_hash.is_some_and(|hash| !job.may_be_named(hash)) => None,
                 Some((number, job)) => {
-                    let pack = &self.packs[&number];
-                    (now < pack.expires(job.ended)).then_some(Located::Packed(job.id, pack.frame))
+                    let pack = &self.legacy_packs[&number];
+                    (now < pack.expires(job.ended)).then_some(Located::Legacy(job.id, pack.frame))
                 }
             };
             if located.is_some() && found.len() == limit {
@@ -120,18 +120,23 @@ impl MessageTables {
             let is_included = filter.includes(group.end, &any.project, &any.queue_name);
             is_included.then(|| Box::new(jobs) as Source<'a>)
         });
-        let packs = self.index.jobs.packs.iter().filter_map(move |(group, packs)| {
-            let any = &self.packs[&packs.first()?.1];
-            let jobs = packs.range(..(before, 0)).rev().flat_map(move |&(_, number)| {
-                let jobs = &self.packs[&number].jobs;
-                let jobs = &jobs[..jobs.partition_point(|job| (job.ended, job.id) < before)];
-                jobs.iter()
-                    .rev()
-                    .map(move |job| ((job.ended, job.id), Some((number, *job))))
+        let packs = self
+            .index
+            .jobs
+            .legacy_packs
+            .iter()
+            .filter_map(move |(group, packs)| {
+                let any = &self.legacy_packs[&packs.first()?.1];
+                let jobs = packs.range(..(before, 0)).rev().flat_map(move |&(_, number)| {
+                    let jobs = &self.legacy_packs[&number].jobs;
+                    let jobs = &jobs[..jobs.partition_point(|job| (job.ended, job.id) < before)];
+                    jobs.iter()
+                        .rev()
+                        .map(move |job| ((job.ended, job.id), Some((number, *job))))
+                });
+                let is_included = filter.includes(group.end, &any.project, &any.queue_name);
+                is_included.then(|| Box::new(jobs) as Source<'a>)
             });
-            let is_included = filter.includes(group.end, &any.project, &any.queue_name);
-            is_included.then(|| Box::new(jobs) as Source<'a>)
-        });
         let dormant = self.dormant_before(filter, before).map(|key| (key, None));
         records.chain(packs).chain([Box::new(dormant) as Source<'a>])
     }
@@ -143,7 +148,7 @@ impl MessageTables {
             .dormant
             .iter()
             .filter(|(_, pack)| pack.oldest() <= before.0 && filter.may_include(pack));
-        let bound = |pack: &DormantPack| before.min((WallTime(pack.newest.0.saturating_add(1)), JobId(0)));
+        let bound = |pack: &DormantJobPack| before.min((WallTime(pack.newest.0.saturating_add(1)), JobId(0)));
         let mut heads: BinaryHeap<_> = packs
             .map(|(number, pack)| (bound(pack), false, *number))
             .collect();

@@ -54,7 +54,7 @@ impl MessageTables {
 
     /// It does not look into record packs.
     pub fn locate_job(&self, id: JobId, now: WallTime) -> Option<Located> {
-        let packed = || Some(Located::Packed(id, self.live_packed(id, now)?.pack.frame));
+        let packed = || Some(Located::Legacy(id, self.live_legacy_job(id, now)?.pack.frame));
         let view = self.job_view(id, now);
         view.map(|view| Located::Record(Box::new(view))).or_else(packed)
     }
@@ -63,7 +63,7 @@ impl MessageTables {
     pub fn job_in_any_slot(&self, like: JobId, now: WallTime) -> Option<JobId> {
         let ids = like.in_slot(Slot(0))..=like.in_slot(Slot(SLOTS - 1));
         let packed = self
-            .packed_like(like)
+            .legacy_jobs_like(like)
             .map(|packed| packed.job.id)
             .chain(self.dormant_like(like));
         let mut all = self.records.range(ids.clone()).map(|(id, _)| *id).chain(packed);
@@ -118,7 +118,7 @@ impl MessageTables {
 
     pub fn has_records(&self) -> bool {
         self.record_count() > 0
-            || !self.packs.is_empty()
+            || !self.legacy_packs.is_empty()
             || !self.record_packs.is_empty()
             || !self.dormant.is_empty()
     }
@@ -137,7 +137,7 @@ impl MessageTables {
             .flat_map(|pack| pack.frames().map(|offset| (pack.span.lane.slot(), offset)));
         records
             .chain(dormant)
-            .chain(self.packs.values().map(|pack| (pack.slot, pack.frame)))
+            .chain(self.legacy_packs.values().map(|pack| (pack.slot, pack.frame)))
             .chain(self.record_packs.keys().map(|id| (id.slot, id.frame)))
     }
 

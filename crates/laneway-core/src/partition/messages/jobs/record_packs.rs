@@ -129,8 +129,8 @@ impl Engine<'_> {
                     && !reserved.contains(&id);
                 fits.then_some((record.queue, 1))
             }
-            PackSource::JobPack { number, frame, jobs } => {
-                let pack = self.tables.packs.get(&number)?;
+            PackSource::LegacyPack { number, frame, jobs } => {
+                let pack = self.tables.legacy_packs.get(&number)?;
                 let fits = (pack.frame, pack.jobs.len()) == (frame, jobs.into())
                     && belongs(pack.slot, &pack.project, pack.keep_seconds)
                     && pack.jobs.iter().all(|job| !reserved.contains(&job.id));
@@ -149,7 +149,7 @@ impl Engine<'_> {
     fn remove_source(&mut self, slot: Slot, source: PackSource) {
         match source {
             PackSource::Record((_, id)) => self.remove_record(id),
-            PackSource::JobPack { number, .. } => self.remove_pack(number),
+            PackSource::LegacyPack { number, .. } => self.remove_legacy_pack(number),
             PackSource::Pack { frame, .. } => self.remove_record_pack(PackId { slot, frame }),
             PackSource::Workflow(part) => self.remove_part(part),
         }

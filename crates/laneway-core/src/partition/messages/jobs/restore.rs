@@ -23,7 +23,7 @@ impl Engine<'_> {
         // These have expired, but a round may not have removed them yet.
         for id in old_ids {
             let Some(member) = self.tables.stored_job(id).map(|old| old.member) else {
-                self.remove_packed(id);
+                self.remove_legacy_job(id);
                 continue;
             };
             self.remove_record(id);

@@ -244,7 +244,11 @@ impl Engine<'_> {
 
     fn cancel_job(&mut self, id: JobId) -> Checked<WorkflowReply> {
         let Some(record) = self.tables.live_record(id, self.now.wall) else {
-            return match self.tables.live_packed(id, self.now.wall).map(|it| it.pack.end) {
+            return match self
+                .tables
+                .live_legacy_job(id, self.now.wall)
+                .map(|it| it.pack.end)
+            {
                 None => refuse(WorkflowRefusal::NotFound),
                 Some(JobEnd::Succeeded) => refuse(WorkflowRefusal::Succeeded),
                 Some(_) => Ok(WorkflowReply::Cancelled),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::index::{OPEN, Pending};
-use crate::messages::jobs::{JobEnd, JobId, KEEP_SECONDS_DEFAULT, PACK_JOBS_MAX};
+use crate::messages::jobs::{JobEnd, JobId, KEEP_SECONDS_DEFAULT, LEGACY_PACK_JOBS_MAX};
 use crate::messages::workflows::{Phase, StepState, WorkflowId};
 use crate::messages::{DeliveryState, Position};
 use crate::partition::messages::Engine;
@@ -26,9 +26,9 @@ impl Engine<'_> {
             } else if let Some(id) = self.tables.expired_lists(now) {
                 self.remove_lists(id);
                 1
-            } else if let Some(number) = self.tables.expired_pack(now) {
-                self.remove_pack(number);
-                budget.min(PACK_JOBS_MAX / 4)
+            } else if let Some(number) = self.tables.expired_legacy_pack(now) {
+                self.remove_legacy_pack(number);
+                budget.min(LEGACY_PACK_JOBS_MAX / 4)
             } else if let Some(id) = self.tables.expired_record_pack(now) {
                 self.remove_record_pack(id);
                 1

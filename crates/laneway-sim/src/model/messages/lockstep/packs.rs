@@ -22,8 +22,8 @@ impl Lockstep {
             match *source {
                 PackSource::Record((_, id)) => ids.push(id),
                 PackSource::Workflow(part) => self.write_part(part, &mut writer)?,
-                PackSource::JobPack { number, .. } => {
-                    let jobs = tables.job_pack(number).into_iter().flat_map(|pack| &pack.jobs);
+                PackSource::LegacyPack { number, .. } => {
+                    let jobs = tables.legacy_pack(number).into_iter().flat_map(|pack| &pack.jobs);
                     ids.extend(jobs.map(|job| job.id));
                 }
                 PackSource::Pack { frame, .. } => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::messages::jobs::DormantPack;
+use crate::messages::jobs::DormantJobPack;
 use crate::messages::{MessageKey, Position};
 use crate::partition::LoadError;
 use crate::partition::messages::MessageTables;
@@ -39,7 +39,7 @@ impl DormantIndex {
     }
 
     /// Leaves the ids to the caller.
-    pub(super) fn set_pack(&mut self, number: u32, pack: &DormantPack, exists: bool) {
+    pub(super) fn set_pack(&mut self, number: u32, pack: &DormantJobPack, exists: bool) {
         if pack.messages > 0 {
             set_entry(&mut self.spans, pack.span, number, exists);
             self.classify(pack.span);
@@ -68,7 +68,7 @@ impl MessageTables {
     /// Checks and indexes the packs that were loaded, once the other records are.
     pub(crate) fn index_dormant(&mut self) -> Result<(), LoadError> {
         for (&number, pack) in &self.dormant {
-            let key = RowKey::Messages(MessageKey::DormantPack(number));
+            let key = RowKey::Messages(MessageKey::DormantJobPack(number));
             if pack.messages > 0 && self.index.jobs.dormant.spans.contains_key(&pack.span) {
                 return Err(LoadError::Misfit { key });
             }

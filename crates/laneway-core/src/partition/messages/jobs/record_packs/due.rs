@@ -204,10 +204,10 @@ impl MessageTables {
 
     /// Plans to replace the packs of feature level 5, which keep each job's id in memory.
     fn plan_conversions(&self, plans: &mut Plans) {
-        for numbers in self.index.jobs.packs.values() {
+        for numbers in self.index.jobs.legacy_packs.values() {
             let mut packs = numbers
                 .iter()
-                .map(|(_, number)| (*number, &self.packs[number]))
+                .map(|(_, number)| (*number, &self.legacy_packs[number]))
                 .peekable();
             while let Some((_, first)) = packs.peek() {
                 if !plans.has_room() {
@@ -218,7 +218,7 @@ impl MessageTables {
                     let jobs = u16::try_from(pack.jobs.len()).unwrap_or(u16::MAX);
                     let bytes = u64::from(jobs) * (u64::from(pack.bytes_each) + ENTRY_BYTES / 4);
                     let frame = pack.frame;
-                    if !draft.try_add(PackSource::JobPack { number, frame, jobs }, jobs.into(), bytes) {
+                    if !draft.try_add(PackSource::LegacyPack { number, frame, jobs }, jobs.into(), bytes) {
                         break;
                     }
                     packs.next();

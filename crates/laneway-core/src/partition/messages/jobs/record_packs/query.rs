@@ -1,7 +1,7 @@
 //! Finding the record packs that may hold an entry. Only their frames can tell whether they do.
 
 use crate::ids::Slot;
-use crate::messages::jobs::{JobPack, PackId, PackKey, PackQuery, PackScan, PackView, RecordPack};
+use crate::messages::jobs::{LegacyPack, PackId, PackKey, PackQuery, PackScan, PackView, RecordPack};
 use crate::partition::messages::MessageTables;
 use crate::time::WallTime;
 
@@ -10,8 +10,8 @@ impl MessageTables {
         self.record_packs.get(&id).map(|pack| &**pack)
     }
 
-    pub fn job_pack(&self, number: u32) -> Option<&JobPack> {
-        self.packs.get(&number).map(|pack| &**pack)
+    pub fn legacy_pack(&self, number: u32) -> Option<&LegacyPack> {
+        self.legacy_packs.get(&number).map(|pack| &**pack)
     }
 
     pub fn record_packs(&self) -> impl ExactSizeIterator<Item = (PackId, &RecordPack)> {

@@ -89,7 +89,7 @@ impl MessageTables {
             let may_be_packed = record.may_move_to_disk() || record.member.is_some();
             return Ok(may_be_packed.then_some(record.sent));
         }
-        if let Some(packed) = self.live_packed(id, now) {
+        if let Some(packed) = self.live_legacy_job(id, now) {
             return Ok(Some(packed.job.sent()));
         }
         let views = self.packs_with(id.slot(), PackKey::id(id.0), now);

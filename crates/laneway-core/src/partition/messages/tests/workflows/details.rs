@@ -97,7 +97,10 @@ impl Driver {
 
     pub(super) fn pack(&mut self, jobs: Vec<JobKey>) {
         let block = Block { at: 0, bytes: 1_000 };
-        self.apply(MessageCommand::PackJobs(vec![NewPack { jobs, block }]));
+        self.apply(MessageCommand::StoreLegacyPacks(vec![NewLegacyPack {
+            jobs,
+            block,
+        }]));
         self.check_values();
     }
 
@@ -106,7 +109,7 @@ impl Driver {
         let records = self.tables().records.iter();
         let mut jobs = Vec::from_iter(records.filter_map(|(id, record)| Some((record.end?.0, *id))));
         jobs.sort_unstable();
-        jobs.truncate(PACK_JOBS_MAX);
+        jobs.truncate(LEGACY_PACK_JOBS_MAX);
         (!jobs.is_empty()).then_some(jobs)
     }
 
@@ -141,7 +144,7 @@ fn a_chosen_id_is_a_duplicate_for_as_long_as_its_record_lasts() {
     driver.pass(KEEP.into());
     assert_eq!(driver.send_chosen(3, JobSpec::default()), (ids[3], false));
     assert_eq!(
-        (driver.tables().packed_jobs(), driver.counts(SOURCE)),
+        (driver.tables().legacy_jobs(), driver.counts(SOURCE)),
         (0, [1, 0, 0])
     );
 }
@@ -223,7 +226,7 @@ fn packing_changes_no_listing_and_frees_everything_at_the_end() {
         assert_eq!(listings(&driver), before);
     }
     assert_eq!(
-        (driver.tables().packed_jobs(), driver.tables().record_count()),
+        (driver.tables().legacy_jobs(), driver.tables().record_count()),
         (210, 1)
     );
     let refused = WorkflowReply::Refused(WorkflowRefusal::Succeeded);
@@ -263,7 +266,7 @@ fn a_pack_whose_jobs_have_changed_is_refused() {
     driver.delete_records(RecordKind::Job, 0, vec![jobs[5].1.0]);
     driver.pack(jobs);
     assert_eq!(
-        (driver.tables().packed_jobs(), driver.tables().record_count()),
+        (driver.tables().legacy_jobs(), driver.tables().record_count()),
         (0, 69)
     );
 }
@@ -282,7 +285,7 @@ fn a_large_result_stays_out_of_packs() {
         let (ended, _) = driver.view(id).record.end.unwrap();
         driver.pass(3);
         driver.pack(vec![(ended, id)]);
-        assert_eq!(driver.tables().packed_jobs(), is_packed);
+        assert_eq!(driver.tables().legacy_jobs(), is_packed);
     }
 }
 

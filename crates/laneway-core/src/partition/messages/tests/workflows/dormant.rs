@@ -64,7 +64,7 @@ impl Driver {
             receives: record.attempts,
             block: Block { at: 0, bytes: 1_300 },
         });
-        MessageCommand::PackDormant(PackDormant {
+        MessageCommand::MakeJobsDormant(MakeJobsDormant {
             attempts: attempts.collect(),
             spans: due.spans,
         })

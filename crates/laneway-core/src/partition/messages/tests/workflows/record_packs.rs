@@ -69,7 +69,9 @@ impl Driver {
                     view.entries(&frames[&view.id])
                         .for_each(|(_, entry)| writer.push(&entry));
                 }
-                PackSource::JobPack { .. } | PackSource::Workflow(_) => unreachable!("these tests make none"),
+                PackSource::LegacyPack { .. } | PackSource::Workflow(_) => {
+                    unreachable!("these tests make none")
+                }
             }
         }
         let (frame, summary) = writer.finish();

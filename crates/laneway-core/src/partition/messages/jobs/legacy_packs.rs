@@ -7,19 +7,19 @@ use super::index::Group;
 use super::tags::{free_number, tag};
 use crate::ids::{Offset, Slot};
 use crate::messages::MessageKey;
-use crate::messages::jobs::{JobId, JobKey, JobPack, NewPack, PackedJob};
+use crate::messages::jobs::{JobId, JobKey, LegacyJob, LegacyPack, NewLegacyPack};
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;
 
-/// A packed job with its pack.
+/// A job with its legacy pack.
 #[derive(Clone, Copy)]
-pub(crate) struct Packed<'a> {
+pub(crate) struct FoundLegacyJob<'a> {
     number: u32,
-    pub(crate) pack: &'a JobPack,
-    pub(crate) job: PackedJob,
+    pub(crate) pack: &'a LegacyPack,
+    pub(crate) job: LegacyJob,
 }
 
-impl Packed<'_> {
+impl FoundLegacyJob<'_> {
     pub(super) fn is_live(self, now: WallTime) -> bool {
         now < self.pack.expires(self.job.ended)
     }
@@ -28,46 +28,47 @@ impl Packed<'_> {
 impl MessageTables {
     /// Whether a `Trim` would remove a pack.
     pub fn has_expired_pack(&self, now: WallTime) -> bool {
-        self.expired_pack(now).is_some() || self.expired_record_pack(now).is_some()
+        self.expired_legacy_pack(now).is_some() || self.expired_record_pack(now).is_some()
     }
 
-    pub fn packed_jobs(&self) -> usize {
-        self.packs.values().map(|pack| pack.jobs.len()).sum()
+    pub fn legacy_jobs(&self) -> usize {
+        self.legacy_packs.values().map(|pack| pack.jobs.len()).sum()
     }
 }
 
 impl MessageTables {
-    pub(crate) fn pack_slot(&self, number: u32) -> Slot {
-        self.packs[&number].slot
+    pub(crate) fn legacy_pack_slot(&self, number: u32) -> Slot {
+        self.legacy_packs[&number].slot
     }
 
-    pub(crate) fn expired_pack(&self, now: WallTime) -> Option<u32> {
-        let &(expires, number) = self.index.jobs.expiring_packs.first()?;
+    pub(crate) fn expired_legacy_pack(&self, now: WallTime) -> Option<u32> {
+        let &(expires, number) = self.index.jobs.expiring_legacy_packs.first()?;
         (expires <= now).then_some(number)
     }
 
     /// The packed jobs whose ids begin like this one, also the expired ones.
-    pub(super) fn packed_like(&self, id: JobId) -> impl Iterator<Item = Packed<'_>> {
-        let numbers = self.index.jobs.packed_ids.packs_like(id);
+    pub(super) fn legacy_jobs_like(&self, id: JobId) -> impl Iterator<Item = FoundLegacyJob<'_>> {
+        let numbers = self.index.jobs.legacy_ids.packs_like(id);
         numbers.flat_map(move |number| {
-            let pack = &*self.packs[&number];
+            let pack = &*self.legacy_packs[&number];
             let jobs = pack.jobs.iter().filter(move |job| tag(job.id) == tag(id));
-            jobs.map(move |&job| Packed { number, pack, job })
+            jobs.map(move |&job| FoundLegacyJob { number, pack, job })
         })
     }
 
-    pub(crate) fn live_packed(&self, id: JobId, now: WallTime) -> Option<Packed<'_>> {
-        self.packed_like(id).find(|it| it.job.id == id && it.is_live(now))
+    pub(crate) fn live_legacy_job(&self, id: JobId, now: WallTime) -> Option<FoundLegacyJob<'_>> {
+        self.legacy_jobs_like(id)
+            .find(|it| it.job.id == id && it.is_live(now))
     }
 
     /// Ascending by id.
-    pub(super) fn packed_from(&self, from: JobId) -> impl Iterator<Item = Packed<'_>> {
-        let like = move |id| self.packed_like(id).map(|it| (it.job.id, it));
-        self.index.jobs.packed_ids.ascending(from, like)
+    pub(super) fn legacy_jobs_from(&self, from: JobId) -> impl Iterator<Item = FoundLegacyJob<'_>> {
+        let like = move |id| self.legacy_jobs_like(id).map(|it| (it.job.id, it));
+        self.index.jobs.legacy_ids.ascending(from, like)
     }
 
     /// The pack of these records without its frame, unless they have changed since the leader read them.
-    fn new_pack(&self, new: &NewPack, now: WallTime) -> Option<JobPack> {
+    fn new_legacy_pack(&self, new: &NewLegacyPack, now: WallTime) -> Option<LegacyPack> {
         let (&first, &(newest, _)) = new.jobs.first().zip(new.jobs.last())?;
         let record = self.records.get(&first.1)?;
         let group = Group::of(first.1, record);
@@ -78,9 +79,9 @@ impl MessageTables {
         }
         let packed = |key: &JobKey| {
             let record = &self.records[&key.1];
-            PackedJob::new(*key, record.sent, record.name())
+            LegacyJob::new(*key, record.sent, record.name())
         };
-        Some(JobPack {
+        Some(LegacyPack {
             slot,
             queue: record.queue,
             project: record.project.clone(),
@@ -97,49 +98,53 @@ impl MessageTables {
 }
 
 impl Engine<'_> {
-    pub(crate) fn pack_jobs(&mut self, new: &NewPack) {
-        let Some(mut pack) = self.tables.new_pack(new, self.now.wall) else {
+    pub(crate) fn store_legacy_pack(&mut self, new: &NewLegacyPack) {
+        let Some(mut pack) = self.tables.new_legacy_pack(new, self.now.wall) else {
             return;
         };
         new.jobs.iter().for_each(|(_, id)| self.remove_record(*id));
         pack.frame = self.values().store(pack.slot, new.block);
-        let number = free_number(&self.tables.packs, pack.first.1);
-        self.touch(MessageKey::JobPack(number));
-        self.tables.index.jobs.set_pack(number, &pack, true);
-        self.tables.packs.insert(number, Box::new(pack));
+        let number = free_number(&self.tables.legacy_packs, pack.first.1);
+        self.touch(MessageKey::LegacyPack(number));
+        self.tables.index.jobs.set_legacy_pack(number, &pack, true);
+        self.tables.legacy_packs.insert(number, Box::new(pack));
     }
 
-    pub(crate) fn remove_pack(&mut self, number: u32) {
-        let pack = &self.tables.packs[&number];
+    pub(crate) fn remove_legacy_pack(&mut self, number: u32) {
+        let pack = &self.tables.legacy_packs[&number];
         let (slot, frame) = (pack.slot, pack.frame);
-        self.tables.index.jobs.set_pack(number, pack, false);
+        self.tables.index.jobs.set_legacy_pack(number, pack, false);
         self.values().release(slot, frame);
-        self.remove_row(MessageKey::JobPack(number));
+        self.remove_row(MessageKey::LegacyPack(number));
     }
 
     /// Does nothing unless the job is packed.
-    pub(super) fn remove_packed(&mut self, id: JobId) {
+    pub(super) fn remove_legacy_job(&mut self, id: JobId) {
         let Some(number) = self
             .tables
-            .packed_like(id)
+            .legacy_jobs_like(id)
             .find(|it| it.job.id == id)
             .map(|it| it.number)
         else {
             return;
         };
-        if self.tables.packs[&number].jobs.len() == 1 {
-            return self.remove_pack(number);
+        if self.tables.legacy_packs[&number].jobs.len() == 1 {
+            return self.remove_legacy_pack(number);
         }
-        self.touch(MessageKey::JobPack(number));
-        let pack = self.tables.packs.get_mut(&number).expect("it was found above");
+        self.touch(MessageKey::LegacyPack(number));
+        let pack = self
+            .tables
+            .legacy_packs
+            .get_mut(&number)
+            .expect("it was found above");
         pack.jobs.retain(|job| job.id != id);
         if pack.jobs.len() * 2 < pack.jobs.capacity() {
             pack.jobs.shrink_to_fit();
         }
         let index = &mut self.tables.index.jobs;
-        index.count_packed(pack, 1, false);
+        index.count_legacy_jobs(pack, 1, false);
         index
-            .packed_ids
+            .legacy_ids
             .remove(id, number, pack.jobs.iter().map(|job| job.id));
     }
 }
