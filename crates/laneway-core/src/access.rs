@@ -74,7 +74,6 @@ pub enum AuditAction {
     Subscribe,
     CreateKey,
     RevokeKey,
-    /// Since feature level 3, like the following ones.
     Fetch,
     Receive,
     SetQuotas,
@@ -83,7 +82,7 @@ pub enum AuditAction {
     Schedule,
     /// Setting or removing the rate of a consumer group.
     ChangeRate,
-    /// Changing the settings of a queue or topic. Since feature level 4, like the following ones.
+    /// Changing the settings of a queue or topic.
     Configure,
     /// Changing the filter or other settings of a subscription, or pausing it.
     ChangeSubscription,
@@ -93,12 +92,10 @@ pub enum AuditAction {
     ResetStream,
     /// Deleting or overwriting a permit as a key, instead of releasing it.
     FreeLock,
-    /// Since feature level 5, like the following one.
     CancelJob,
     CancelWorkflow,
-    /// A queue was deleted by its `expiresAfter`. Since feature level 6.
+    /// A queue was deleted by its `expiresAfter`.
     ExpireQueue,
-    /// Since feature level 8, like the following one.
     WakeJob,
     /// Ending the backoff of the jobs that match a filter.
     RunJobsNow,
@@ -260,7 +257,7 @@ pub enum AccessCommand {
         actor: String,
     },
     Record(AuditRecord),
-    /// From here on, an event evicts only events of its own project and action. Since feature level 3.
+    /// From here on, an event evicts only events of its own project and action.
     LimitPerProject,
 }
 

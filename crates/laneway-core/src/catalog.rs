@@ -137,9 +137,9 @@ pub enum CatalogCommand {
     Registry(Write),
     /// 60: changes a lane queue's controls.
     Controls(QueueId, ControlsPatch),
-    /// 110: sets whether a lane queue parks. Needs feature level 3.
+    /// 110: sets whether a lane queue parks.
     SetParking(QueueId, bool),
-    /// 131: after a recovery, makes the partitions agree with the catalog again. Needs feature level 3.
+    /// 131: after a recovery, makes the partitions agree with the catalog again.
     Repair {
         /// The highest catalog version that any partition has seen.
         newest: CatalogVersion,

@@ -97,11 +97,11 @@ pub enum Command {
     FinishRedirect(redirect::FinishRedirect),
     /// 140
     State(crate::state::StateCommand),
-    /// 44: makes these lanes dormant, except those in use. Needs feature level 6.
+    /// 44: makes these lanes dormant, except those in use.
     MakeLanesDormant(Vec<LaneId>),
-    /// 45: as [`Self::RegisterGroup`], with packed starts. Needs feature level 7.
+    /// 45: as [`Self::RegisterGroup`], with packed starts.
     RegisterGroupV2(RegisterGroupV2),
-    /// 46: as [`Self::Seek`], to these packed offsets instead of its `to`. Needs feature level 7.
+    /// 46: as [`Self::Seek`], to these packed offsets instead of its `to`.
     SeekV2(Seek, LaneOffsets),
 }
 

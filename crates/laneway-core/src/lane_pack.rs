@@ -1,5 +1,5 @@
-//! The stored form of dormant lanes: up to 256 lanes of one queue and slot, with a column for each field.
-//! Needs feature level 6. See `docs/adr/2026-12-31-dormant-lanes.md`.
+//! The stored form of dormant lanes: up to 256 lanes of one queue and slot, with a column for each field. See
+//! `docs/adr/2026-12-31-dormant-lanes.md`.
 
 mod sizes;
 

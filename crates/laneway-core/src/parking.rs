@@ -1,7 +1,7 @@
 //! Parking, and an operator's actions on the message at the head of a lane.
 //!
 //! In a queue that parks, a message that spends its retries stays at the head, and its lane stops for that
-//! consumer group. Lane queues and FIFO queues share these types. They are stored, and need feature level 3.
+//! consumer group. Lane queues and FIFO queues share these types. They are stored.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

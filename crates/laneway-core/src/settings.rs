@@ -46,7 +46,7 @@ pub struct QueueSettings {
     pub retention_enabled: bool,
     /// New payloads are encrypted before they enter the log.
     pub encryption_enabled: bool,
-    /// Age after which a waiting message becomes a dead letter; 0 = never. Needs feature level 3.
+    /// Age after which a waiting message becomes a dead letter; 0 = never.
     pub wait_seconds_max: u64,
     /// Stored and echoed only, at most 60 000.
     pub pop_wait_ms_min: u64,

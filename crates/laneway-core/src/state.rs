@@ -1,8 +1,7 @@
 //! The state store of a partition: KV entries, lock permits, timers and stream state. Each is a [`Record`]
 //! under a [`Key`].
 //!
-//! All of it needs feature level 3. Variants are numbered by their order, and both they and fields are only
-//! ever appended.
+//! Variants are numbered by their order, and both they and fields are only ever appended.
 
 mod command;
 mod decimal;

@@ -1,4 +1,4 @@
-//! What a partition needs after a recovery has taken it back in time. All of it needs feature level 3.
+//! What a partition needs after a recovery has taken it back in time.
 
 use serde::{Deserialize, Serialize};
 

@@ -105,10 +105,9 @@ pub enum QueueAction {
     Subscribe(NewSubscription),
     PauseSubscription(ResourceId, bool),
     Unsubscribe(ResourceId),
-    /// Like `StartRedrive`, but moves only dead letters. Needs feature level 3.
+    /// Like `StartRedrive`, but moves only dead letters.
     StartDeadLetterRedrive(NewRedrive, RedriveEstimate, OnExpired),
-    /// Gives a queue without a dead-letter queue one for the jobs that fail at their own limit. Needs feature
-    /// level 9.
+    /// Gives a queue without a dead-letter queue one for the jobs that fail at their own limit.
     KeepDeadJobs,
     /// Like `Subscribe`, but the webhook starts paused. Needs feature level 10.
     SubscribePaused(NewSubscription),

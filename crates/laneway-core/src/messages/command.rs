@@ -32,22 +32,16 @@ pub enum MessageCommand {
         replay_key: Option<u128>,
         operation: Operation,
     },
-    /// Needs feature level 4.
     Workflow(WorkflowCommand),
-    /// Needs feature level 5.
     DeleteRecords(DeleteRecords),
-    /// Needs feature level 5.
     StoreLegacyPacks(Vec<NewLegacyPack>),
-    /// Needs feature level 7.
     MakeJobsDormant(MakeJobsDormant),
-    /// Leaves it to the leader's memory account to limit the records of jobs. Needs feature level 8.
+    /// Leaves it to the leader's memory account to limit the records of jobs.
     RaiseRecordLimits,
     /// From now on, a dormant job that is cancelled by its id stays dormant, and messages that were deleted
-    /// unread do not count towards the limits on delivery records. Needs feature level 9.
+    /// unread do not count towards the limits on delivery records.
     FreeCancels,
-    /// Needs feature level 9.
     StorePacks(Vec<NewRecordPack>),
-    /// Needs feature level 9.
     DeletePacked(PackedEntries),
     /// From now on, a job's record lasts as long as its dead letter, and retention deletes no job that has
     /// not ended. Needs feature level 10.
@@ -180,21 +174,20 @@ pub enum Operation {
     /// Redrive, step 3.
     FinishBatch(FinishBatch),
     Transfer(Vec<Transfer>),
-    /// Like `HoldV2`, but skips messages that were sent straight to the queue. Needs feature level 3.
+    /// Like `HoldV2`, but skips messages that were sent straight to the queue.
     HoldDeadLetters {
         redrive: ResourceId,
         through: Position,
     },
-    /// Like `Import`, but rejects expired messages, so that their source keeps them. Needs feature level 3.
+    /// Like `Import`, but rejects expired messages, so that their source keeps them.
     ImportUnexpired(Import),
-    /// Like `Hold`, but numbers the batch by the entry's wall time. Needs feature level 3.
+    /// Like `Hold`, but numbers the batch by the entry's wall time.
     HoldV2 {
         redrive: ResourceId,
         through: Position,
     },
-    /// An operator's actions on single messages. Needs feature level 3.
+    /// An operator's actions on single messages.
     Intervene(Vec<(Position, MessageAction)>),
-    /// Needs feature level 3.
     Control(ControlOp),
 }
 

@@ -1,5 +1,4 @@
-//! Commands and rows of job controls: due times, priorities, unique keys, expiry and limits. All need feature
-//! level 3.
+//! Commands and rows of job controls: due times, priorities, unique keys, expiry and limits.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -47,8 +46,7 @@ pub fn lane_group(priority: u8, key: &str) -> String {
     }
 }
 
-/// The group of a [`SendLane`] whose messages are stored in `group` as dead letters of `source`. Needs
-/// feature level 4.
+/// The group of a [`SendLane`] whose messages are stored in `group` as dead letters of `source`.
 pub fn dead_letter_group(source: QueueId, group: &str) -> String {
     format!("{DEAD_LETTER_PREFIX}{source}:{group}")
 }
@@ -118,36 +116,34 @@ pub enum ControlOp {
     Transfer(Vec<Transfer>, Vec<MovedKey>),
     /// Forgets the last sequence number of a source.
     ForgetSource(u128),
-    /// Deletes delayed messages whose replacement is due, a bounded number at a time. Needs feature level 4.
+    /// Deletes delayed messages whose replacement is due, a bounded number at a time.
     Supersede,
-    /// Like `Send`, and says for each item whether it is a job. Needs feature level 4.
+    /// Like `Send`, and says for each item whether it is a job.
     SendKept(SendBatch, Vec<ControlItem>, Vec<Keep>),
     /// Settles with at most one frame for each receipt: an ack's is the job's result, and any other's is its
-    /// progress. Needs feature level 4.
+    /// progress.
     Report(Settle, Vec<Option<Block>>),
-    /// Settles messages that a reader found to be too old, so an ack fails their jobs. Needs feature level 4.
+    /// Settles messages that a reader found to be too old, so an ack fails their jobs.
     SettleExpired(Settle),
-    /// A receive by the worker with this name, which the records of jobs keep. Needs feature level 5.
+    /// A receive by the worker with this name, which the records of jobs keep.
     ReceiveBy(Receive, Option<Grant>, Box<str>),
-    /// A receive by a worker that may confirm starts. Needs feature level 6.
+    /// A receive by a worker that may confirm starts.
     ReceiveFor(Receive, Option<Grant>, Recipient),
-    /// Confirms that these deliveries start to run. The reply is that of a settle. Needs feature level 6.
+    /// Confirms that these deliveries start to run. The reply is that of a settle.
     Start(Vec<Receipt>),
     /// Like `ReceiveFor`, but first takes so many messages from each of these lanes, in which the leader
-    /// found the oldest. It skips a lane whose group does not have the turn. Needs feature level 6.
+    /// found the oldest. It skips a lane whose group does not have the turn.
     ReceiveOldest(Receive, Option<Grant>, Recipient, Vec<(LaneId, u32)>),
     /// Like `ReceiveFor`, but takes only messages that already have a record, from these lanes in this order.
-    /// The leader proposes it when memory is short. Needs feature level 6.
+    /// The leader proposes it when memory is short.
     ReceiveRetries(Receive, Option<Grant>, Recipient, Vec<LaneId>),
     /// Like `ReceiveOldest` or `ReceiveRetries`, but messages that keep coming back yield to the others.
-    /// Needs feature level 7.
     ReceiveFair(Receive, Option<Grant>, Recipient, LaneChoice),
-    /// Needs feature level 7, like the following ones.
     Sleep(Vec<Sleep>),
     /// Stores a signal for a job that has not ended, and ends its sleep. The reply is that of `Cancel`.
     Wake(JobId, Block),
     PurgeWaiting(PurgeWaiting),
-    /// A settle in which some nacks use no attempt. Needs feature level 8, like the following ones.
+    /// A settle in which some nacks use no attempt.
     GiveBack(Settle, GiveBack),
     /// Runs on the dead-letter queue, before a replay.
     RestoreJobs(Vec<RestoredJob>),
@@ -155,9 +151,9 @@ pub enum ControlOp {
     PurgeGroup(PurgeWaiting, String),
     /// The reply is that of a settle.
     StoreLogs(Vec<NewLog>),
-    /// The last form of a settle. Needs feature level 9.
+    /// The last form of a settle.
     SettleWith(Settlement),
-    /// Stores output and memos of running jobs. Needs feature level 9, like the following one.
+    /// Stores output and memos of running jobs.
     Append(Vec<Append>),
     /// Deletes the memos of a job that has ended, whichever queue it has. The reply is that of `Cancel`.
     ForgetMemos(JobId),
@@ -181,7 +177,7 @@ pub enum LaneChoice {
     Oldest(Vec<(LaneId, u32)>),
     /// As in [`ControlOp::ReceiveRetries`], but the lanes take turns.
     Retries(Vec<LaneId>),
-    /// Also takes released messages, and retries that are behind delayed ones. Needs feature level 8.
+    /// Also takes released messages, and retries that are behind delayed ones.
     AllRetries(Vec<LaneId>),
 }
 

@@ -1,4 +1,4 @@
-//! The pause or limit of one group of a standard queue. Needs feature level 8.
+//! The pause or limit of one group of a standard queue.
 //!
 //! Each exception is an entry of the queue's metadata, so a patch changes one and keeps the others. `apply`
 //! reads these entries, so their keys and the way that their text is parsed never change.

@@ -40,7 +40,7 @@ pub struct ReceivePlan {
     pub grant: Option<Grant>,
     pub worker: Recipient,
     pub lanes: LaneChoice,
-    /// Messages that keep coming back yield to the others. Needs feature level 7.
+    /// Messages that keep coming back yield to the others.
     pub is_fair: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The records of jobs. A job is a message with a record. They need feature level 4 unless noted.
+//! The records of jobs. A job is a message with a record.
 
 mod details;
 mod dormant;
@@ -118,7 +118,7 @@ impl JobId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobRef {
     Assigned(JobId),
-    /// A UUID that the sender chose. Needs feature level 5.
+    /// A UUID that the sender chose.
     Chosen(u128),
 }
 
@@ -182,7 +182,6 @@ pub struct RecordFilter {
 }
 
 /// Deletes those of these records that ended at least `age_seconds` ago, as if their `keep` had passed.
-/// Needs feature level 5.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRecords {
     pub kind: RecordKind,
@@ -221,16 +220,16 @@ pub struct JobRecord {
     /// The sizes of those two frames, which count towards the project's quota.
     pub value_bytes: [u32; 2],
     pub member: Option<Member>,
-    /// From feature level 5. The record's stored form is older, so rows and replies carry them beside it.
+    /// The record's stored form is older, so rows and replies carry them beside it.
     #[serde(skip)]
     pub details: Option<Box<JobDetails>>,
-    /// From feature level 6. Only rows carry it, beside the record.
+    /// Only rows carry it, beside the record.
     #[serde(skip)]
     pub start: JobStart,
-    /// From feature level 7. Only rows carry it, so a reader joins the attempts before it replies.
+    /// Only rows carry it, so a reader joins the attempts before it replies.
     #[serde(skip)]
     pub stored_attempts: Option<Box<StoredAttempts>>,
-    /// From feature level 7. Only rows carry it, beside the record.
+    /// Only rows carry it, beside the record.
     #[serde(skip)]
     pub sleep: Option<Box<SleepState>>,
 }
@@ -399,6 +398,5 @@ pub enum JobWait {
     Retry(WallTime),
     Step,
     UniqueKey,
-    /// Needs feature level 7.
     Sleep(WallTime),
 }

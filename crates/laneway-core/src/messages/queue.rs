@@ -134,8 +134,7 @@ impl DeadLetterPolicy {
     /// The `receives_max` of a policy that the broker has added. No client can set it.
     pub const UNLIMITED: u32 = u32::MAX;
 
-    /// Whether the broker added it, only to keep the jobs that fail at their own limit. Needs feature
-    /// level 9.
+    /// Whether the broker added it, only to keep the jobs that fail at their own limit.
     pub fn is_implicit(&self) -> bool {
         self.receives_max == Self::UNLIMITED
     }

@@ -1,4 +1,4 @@
-//! A settle with all that travels in it. Its stored form needs feature level 9, and can gain a kind of part.
+//! A settle with all that travels in it. Its stored form can gain a kind of part.
 
 use serde::{Deserialize, Serialize};
 

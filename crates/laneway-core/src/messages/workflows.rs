@@ -1,4 +1,4 @@
-//! Commands and rows of workflows. They need feature level 4 unless noted.
+//! Commands and rows of workflows.
 
 mod packed;
 
@@ -28,9 +28,9 @@ pub enum WorkflowCommand {
     Add(WorkflowId, Receipt, NewJobs),
     Cancel(WorkflowId),
     CancelJob(JobId),
-    /// Like `Create`, with the options of each job. Needs feature level 5.
+    /// Like `Create`, with the options of each job.
     CreateDetailed(Box<NewWorkflow>, Vec<JobOptions>),
-    /// Like `Add`, with the options of each job. Needs feature level 5.
+    /// Like `Add`, with the options of each job.
     AddDetailed(WorkflowId, Receipt, NewJobs, Vec<JobOptions>),
 }
 
@@ -78,7 +78,7 @@ pub struct Plan {
     /// A dead-lettered job holds its step open.
     pub parks: bool,
     pub steps: Vec<StepPlan>,
-    /// The tenant of all its jobs. Needs feature level 8.
+    /// The tenant of all its jobs.
     pub group: Option<Box<str>>,
     /// Its sender, if a key or an idempotency key names it. Needs feature level 10.
     pub owner: Option<super::jobs::SenderId>,

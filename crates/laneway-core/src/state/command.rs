@@ -19,7 +19,7 @@ pub enum StateCommand {
         query: u64,
         generation: u64,
     },
-    /// Like `Transact`, with at most one part for each message queue. Needs feature level 4.
+    /// Like `Transact`, with at most one part for each message queue.
     TransactMessages(Box<Transaction>, Vec<MessagePart>),
 }
 
@@ -113,7 +113,7 @@ pub enum Action {
         ttl_seconds: u64,
         token: u64,
     },
-    /// Like `Acquire`, but permits with a number beyond the limit count too. Needs feature level 4.
+    /// Like `Acquire`, but permits with a number beyond the limit count too.
     AcquireCounted {
         owner: Option<String>,
         ttl_seconds: u64,

@@ -1,4 +1,4 @@
-//! The acks and sends of a transaction on message queues. They need feature level 4.
+//! The acks and sends of a transaction on message queues.
 
 use serde::{Deserialize, Serialize};
 

@@ -19,24 +19,6 @@ const PROTOCOLS: Range = Range { min: 8, max: 8 };
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
-    /// Everything but scale-out.
-    pub const BASE: Self = Self(1);
-    /// Membership in the catalog, the replication factor and partition splits.
-    pub const SCALE_OUT: Self = Self(2);
-    /// Every stored form and peer call that release 0.3 adds.
-    pub const RELEASE_0_3: Self = Self(3);
-    /// Every stored form and peer call that release 0.4 adds.
-    pub const RELEASE_0_4: Self = Self(4);
-    /// Every stored form and peer call that release 0.5 adds.
-    pub const RELEASE_0_5: Self = Self(5);
-    /// Every stored form and peer call that release 0.6 adds.
-    pub const RELEASE_0_6: Self = Self(6);
-    /// Every stored form and peer call that release 0.7 adds.
-    pub const RELEASE_0_7: Self = Self(7);
-    /// Every stored form and peer call that release 0.8 adds.
-    pub const RELEASE_0_8: Self = Self(8);
-    /// Every stored form and peer call that release 0.9 adds.
-    pub const RELEASE_0_9: Self = Self(9);
     /// Every stored form and peer call that release 0.10 adds.
     pub const RELEASE_0_10: Self = Self(10);
     /// The previous release's level. A node never acts below it, and migrates data that is older.

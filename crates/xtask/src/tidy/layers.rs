@@ -98,8 +98,7 @@ fn graph(source: &Path, owner: Option<&str>) -> Result<Graph> {
         for name in imports::from_owner(&repo::read(&path)?, owner, modules.len()) {
             let is_module = repo::root().join(folder).join(format!("{name}.rs")).exists();
             let module = reexports.get(name).filter(|_| !is_module).unwrap_or(&name);
-            // Old paths re-export `released`. Its own rule forbids every other use.
-            if *module != modules[0] && *module != "released" {
+            if *module != modules[0] {
                 uses.entry((*module).to_owned()).or_insert_with(|| path.clone());
             }
         }

@@ -1,4 +1,4 @@
-//! What feature level 5 adds to a job: its name, arguments, own retries and attempts.
+//! The details of a job: its name, arguments, own retries and attempts.
 
 use std::num::{NonZeroU32, NonZeroU64};
 
@@ -29,9 +29,8 @@ pub const LEASE_EXPIRED: &str = "lease expired";
 pub enum Keep {
     No,
     Seconds(u32),
-    /// Needs feature level 5.
     Detailed(u32, Box<JobOptions>),
-    /// The leader has found a finished job with its chosen id, which was sent then. Needs feature level 9.
+    /// The leader has found a finished job with its chosen id, which was sent then.
     Repeated(WallTime),
 }
 
@@ -69,7 +68,7 @@ pub struct JobOptions {
     pub arguments: Block,
 }
 
-/// A new record for a dead letter that has outlasted its own. Needs feature level 8.
+/// A new record for a dead letter that has outlasted its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredJob {
     pub dead_letter: Position,
@@ -105,7 +104,7 @@ impl EditedReplay {
     }
 }
 
-/// Replaces a running job's frame of arguments with one that also has its log. Needs feature level 8.
+/// Replaces a running job's frame of arguments with one that also has its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewLog {
     pub receipt: Receipt,
@@ -125,9 +124,8 @@ pub struct JobSpec {
     pub retry: JobRetry,
     /// The body is longer than the arguments that are kept.
     pub is_truncated: bool,
-    /// Its tenant. Needs feature level 8.
+    /// Its tenant.
     pub group: Option<Box<str>>,
-    /// Needs feature level 9.
     pub log_gap: Option<LogGap>,
     /// The sender of a job with a unique key or a dedup id, whose id any sender can learn by repeating that
     /// key. Needs feature level 10.
@@ -198,7 +196,7 @@ pub enum AttemptEnd {
     LeaseExpired,
     /// The job ended otherwise meanwhile.
     Interrupted,
-    /// Its worker stopped, and gave the attempt back. Needs feature level 9, like the following one.
+    /// Its worker stopped, and gave the attempt back.
     Released,
     /// A failure whose error does not tell truly whether the worker knew the job.
     FailedWith {

@@ -1,5 +1,5 @@
 //! The stored form of dormant jobs: the records of unread jobs and dead letters, with a column for each
-//! field. Needs feature level 7. See `docs/adr/2027-01-01-dormant-jobs.md`.
+//! field. See `docs/adr/2027-01-01-dormant-jobs.md`.
 
 use std::ops::Range;
 

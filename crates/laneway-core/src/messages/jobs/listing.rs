@@ -18,7 +18,7 @@ pub struct JobFilter {
     pub state: Option<JobState>,
     pub since: WallTime,
     pub before: Option<JobKey>,
-    /// A tenant. From feature level 9 it travels beside the filter, and before that only gateways apply it.
+    /// A tenant. It travels beside the filter.
     #[serde(skip)]
     pub group: Option<String>,
 }

@@ -1,5 +1,4 @@
-//! A job's output and memos: two lists that only grow, each in a lane of the payload store. They need feature
-//! level 9.
+//! A job's output and memos: two lists that only grow, each in a lane of the payload store.
 
 use serde::{Deserialize, Serialize};
 

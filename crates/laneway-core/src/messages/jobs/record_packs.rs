@@ -1,4 +1,4 @@
-//! Finished records on disk, of which the machine keeps nothing but a filter. Needs feature level 9.
+//! Finished records on disk, of which the machine keeps nothing but a filter.
 //!
 //! A *record pack* is one frame of a slot's value lane, so it moves with splits, snapshots and backups. Its
 //! records share their project and `keep`, and may be of any queue. The machine never reads the frame: the
@@ -121,7 +121,7 @@ fn is_set(bits: &[u8], index: u16) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PackSource {
     Record(JobKey),
-    /// A pack of feature level 5. Its number may be used again, and its frame may not.
+    /// A legacy pack. Its number may be used again, and its frame may not.
     LegacyPack {
         number: u32,
         frame: Offset,

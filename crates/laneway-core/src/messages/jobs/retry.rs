@@ -11,7 +11,7 @@ use crate::messages::{RetryPolicy, Settings};
 pub struct JobRetry {
     pub attempts_max: Option<u32>,
     pub backoff: Option<RetryPolicy>,
-    /// `attempts_max` also holds in a queue without a dead-letter queue. Needs feature level 9.
+    /// `attempts_max` also holds in a queue without a dead-letter queue.
     pub is_binding: bool,
 }
 

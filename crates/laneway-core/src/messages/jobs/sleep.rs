@@ -1,4 +1,4 @@
-//! Jobs that sleep, and the signals that wake them. Needs feature level 7.
+//! Jobs that sleep, and the signals that wake them.
 
 use serde::{Deserialize, Serialize};
 

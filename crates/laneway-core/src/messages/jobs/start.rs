@@ -1,4 +1,4 @@
-//! Giving back the attempts of jobs that did not start. Needs feature level 6 unless noted.
+//! Giving back the attempts of jobs that did not start.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -21,7 +21,7 @@ const UNKNOWN_DELIVERIES: u32 = 10;
 /// One unit of the upper half of [`JobStart::returns`].
 const UNKNOWN_RETURN: u8 = 16;
 
-/// Which nacks of a settle use no attempt. Needs feature level 8.
+/// Which nacks of a settle use no attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GiveBack {
     /// Each is a release with a delay.
@@ -37,7 +37,7 @@ pub enum Confirms {
     #[default]
     Nothing,
     Last,
-    /// Also the last by the worker's own limits, for a job that was sent without one. Needs feature level 8.
+    /// Also the last by the worker's own limits, for a job that was sent without one.
     Declared(Vec<DeclaredLimit>),
 }
 

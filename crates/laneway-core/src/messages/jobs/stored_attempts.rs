@@ -1,5 +1,4 @@
-//! The attempts and the error of a dead job, which move to a frame of its slot's value lane. Needs feature
-//! level 7.
+//! The attempts and the error of a dead job, which move to a frame of its slot's value lane.
 
 use serde::{Deserialize, Serialize};
 

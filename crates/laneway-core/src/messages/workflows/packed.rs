@@ -1,4 +1,4 @@
-//! An ended workflow in record packs: one entry for itself, and one for each job. Needs feature level 9.
+//! An ended workflow in record packs: one entry for itself, and one for each job.
 
 use serde::{Deserialize, Serialize};
 

@@ -202,7 +202,7 @@ impl MessageTables {
         }
     }
 
-    /// Plans to replace the packs of feature level 5, which keep each job's id in memory.
+    /// Plans to replace the legacy packs, which keep each job's id in memory.
     fn plan_conversions(&self, plans: &mut Plans) {
         for numbers in self.index.jobs.legacy_packs.values() {
             let mut packs = numbers

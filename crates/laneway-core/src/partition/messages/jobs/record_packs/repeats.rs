@@ -13,7 +13,7 @@ use crate::time::WallTime;
 
 impl MessageTables {
     /// Marks the sends of chosen ids that a finished job has, and drops the records that would be restored
-    /// under such an id. Needs feature level 9.
+    /// under such an id.
     pub fn mark_repeats<E>(
         &self,
         command: &mut MessageCommand,
