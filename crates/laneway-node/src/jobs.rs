@@ -14,7 +14,7 @@ pub(crate) mod packs;
 pub(crate) mod read;
 pub(crate) mod select;
 pub(crate) mod states;
-mod upkeep;
+pub(crate) mod upkeep;
 mod wait;
 mod wake;
 mod watch;

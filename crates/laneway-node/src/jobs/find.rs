@@ -12,7 +12,7 @@ use crate::api::RequestError;
 use crate::messages::error::failed;
 use crate::messages::leader::Leader;
 use crate::messages::outgoing::name_in;
-use crate::messages::placement::{Keys, place, unique_hash};
+use crate::messages::placement::{unique_hash, unique_slot};
 use crate::messages::records::read::Response;
 use crate::messages::records::repeats::find_in_any_slot;
 use crate::messages::{Messages, QueueRef, WallTime, validate};
@@ -48,12 +48,7 @@ impl Jobs {
             let queue = self.messages.queue(queue).await.map_err(failed)?;
             validate::text("uniqueKey", Some(key), validate::ID_CHARS_MAX).map_err(failed)?;
             let hash = unique_hash(group, key);
-            let keys = Keys {
-                group,
-                unique: Some(hash),
-                ..Keys::default()
-            };
-            let slot = place(&queue, &keys).slot;
+            let slot = unique_slot(&queue, group, hash);
             let found = self
                 .router
                 .at_slot(slot, FindUnique(queue.queue_id(), hash))

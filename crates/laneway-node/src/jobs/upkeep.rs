@@ -8,7 +8,7 @@ use crate::api::RequestError;
 use crate::background::Next;
 use crate::messages::upkeep::Pass;
 
-pub(super) async fn round(owner: &Jobs, partition: &PartitionHandle) -> Result<Next, RequestError> {
+pub(crate) async fn round(owner: &Jobs, partition: &PartitionHandle) -> Result<Next, RequestError> {
     let catalog_version = partition.catalog_version.subscribe();
     let mut pass = Pass::begin(&owner.messages, partition).await?;
     owner.parked.lock().insert(partition.id, pass.work.parked);

@@ -235,6 +235,7 @@ mod tests {
             wait: None,
             auto_ack: false,
             lease_ms: None,
+            context: None,
         };
         let (cache, mut catalog) = (
             SourceCache::default(),

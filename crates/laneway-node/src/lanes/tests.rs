@@ -74,6 +74,7 @@ fn pop_of(group: &str) -> PopRequest {
         wait: None,
         auto_ack: false,
         lease_ms: None,
+        context: None,
     }
 }
 

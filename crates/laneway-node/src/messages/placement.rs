@@ -12,7 +12,7 @@ use super::idempotency::{hash64, hash128};
 
 /// All that can decide where a message goes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Keys<'a> {
+pub(super) struct Keys<'a> {
     pub(super) group: Option<&'a str>,
     pub(super) tenant: Option<&'a str>,
     /// The job id that the sender chose.
@@ -29,7 +29,7 @@ pub(crate) struct Keys<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Placement {
-    pub(crate) slot: Slot,
+    pub(super) slot: Slot,
     /// A dedup row has no room for an id, so a repeat must be able to derive it. With `None`, any seed works.
     pub(super) id_seed: Option<u128>,
     /// The message is in a standard queue, and a limit or a unique key needs it in its group's slot.
@@ -41,7 +41,7 @@ pub(crate) fn unique_hash(group: Option<&str>, key: &str) -> u128 {
     hash128(&("unique", group, key))
 }
 
-pub(crate) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
+pub(super) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
     let group = keys.group.or(keys.tenant);
     let is_keyed = !queue.is_fifo() && group.is_some() && (queue.takes_groups() || keys.unique.is_some());
     let by_key = keys.unique.or(keys.dedup).or(keys.source);
@@ -58,6 +58,16 @@ pub(crate) fn place(queue: &Queue, keys: &Keys<'_>) -> Placement {
         id_seed: chosen.or(keys.unique).or(keys.dedup).or(keys.retry),
         is_keyed,
     }
+}
+
+/// The slot of the message that holds a unique key with this [`unique_hash`].
+pub(crate) fn unique_slot(queue: &Queue, group: Option<&str>, hash: u128) -> Slot {
+    let keys = Keys {
+        group,
+        unique: Some(hash),
+        ..Keys::default()
+    };
+    place(queue, &keys).slot
 }
 
 /// The one slot of a tenant's messages in a standard queue. Per-key limits rely on there being only one.

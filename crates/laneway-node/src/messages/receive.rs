@@ -477,7 +477,7 @@ mod tests {
             wait_seconds: Some(0),
             ..ReceiveRequest::default()
         };
-        let given = hash_request(queue, Some("once"), request).unwrap().unwrap();
+        let given = hash_request(queue, Some("once"), &request).unwrap().unwrap();
         assert_eq!(hash128(&given), 0xa10d_5dd2_f551_3426_47eb_1b0a_a82e_cb15);
     }
 }

@@ -113,6 +113,7 @@ async fn retention_counts_from_the_send_in_every_state() {
     let request = SettleRequest {
         receipts: vec![(leased[1].receipt.to_string(), nack)],
         lenient: false,
+        extras: Vec::new(),
     };
     fixture
         .node

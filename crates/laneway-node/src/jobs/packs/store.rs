@@ -137,7 +137,7 @@ impl Leader<'_> {
     }
 }
 
-pub(super) fn push_job(writer: &mut PackWriter, status: JobStatus, labels: &mut Vec<[u8; 4]>) {
+pub(crate) fn push_job(writer: &mut PackWriter, status: JobStatus, labels: &mut Vec<[u8; 4]>) {
     let entry = PackEntry::of_job(status.job.id, &status.job.record, &[], labels);
     let body = &codec::encode(&FullJob::from(status));
     writer.push(&PackEntry { body, ..entry });

@@ -61,6 +61,8 @@ mod tests {
     use laneway_core::time::WallTime;
 
     use super::*;
+    use crate::jobs::packs::store::push_job;
+    use crate::messages::records::packs::{decode_job, packed_values};
 
     /// The details are golden as part of their row.
     #[test]
@@ -105,12 +107,12 @@ mod tests {
         assert!(packed_values(&stored[..].into()).eq(["r", "a"]));
 
         let mut writer = PackWriter::default();
-        store::push_job(&mut writer, status.clone(), &mut Vec::new());
+        push_job(&mut writer, status.clone(), &mut Vec::new());
         let payload = Bytes::from(writer.finish().0);
         let frame = PackFrame::new(payload.clone()).unwrap();
         let entry = frame.entries().next().unwrap();
         assert_eq!(entry.body, &stored[8..]);
-        assert_eq!(read::decode_job(&entry).unwrap(), status);
+        assert_eq!(decode_job(&entry).unwrap(), status);
         assert!(packed_values(&payload).eq(["r", "a"]));
     }
 }

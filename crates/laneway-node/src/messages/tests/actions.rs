@@ -31,6 +31,7 @@ async fn prepare(fixture: &Fixture, action: JobAction) {
     let request = SettleRequest {
         receipts: receipts.collect(),
         lenient: false,
+        extras: Vec::new(),
     };
     api.settle(&queue, request, None).await.unwrap();
     if action == JobAction::Replay {

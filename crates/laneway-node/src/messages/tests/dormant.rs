@@ -37,11 +37,12 @@ async fn a_full_node_makes_waiting_and_dead_jobs_dormant() {
             .map(|it| (it.receipt.to_string(), nack.clone()))
             .collect(),
         lenient: false,
+        extras: Vec::new(),
     };
     fixture.api().settle(&queue, request, None).await.unwrap();
     fixture.await_totals([10, 20]).await;
     let partition = fixture.node.inner.replicas.partition(PartitionId(0)).unwrap();
-    super::super::upkeep::round(fixture.api(), partition)
+    crate::jobs::upkeep::round(fixture.node.jobs(), partition)
         .await
         .map(drop)
         .unwrap();

@@ -37,6 +37,7 @@ impl Fixture {
             let request = SettleRequest {
                 receipts: vec![(received.receipt.to_string(), nack)],
                 lenient: false,
+                extras: Vec::new(),
             };
             fixture
                 .api()

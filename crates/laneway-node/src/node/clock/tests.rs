@@ -184,7 +184,7 @@ async fn send_at(node: &Node, time: WallTime) -> MessageId {
     let key = time.0.to_string();
     let send = async || {
         let results = api.send(&queue, vec![outgoing.clone()], Some(&key)).await;
-        Some(results.ok()?.remove(0).ok()?.sent.id)
+        Some(results.ok()?.remove(0).ok()?.id)
     };
     let id = eventually(&send).await;
     assert_eq!(eventually(&send).await, id);

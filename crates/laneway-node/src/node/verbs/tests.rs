@@ -179,7 +179,8 @@ async fn local_call_above_the_level_panics() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_at_floor(&dir).await;
     let nothing = laneway_storage::codec::encode(&Vec::<u128>::new());
-    let request: messages::jobs::find::FindAllChosen = laneway_storage::codec::decode(&nothing).unwrap();
+    let request: messages::records::repeats::FindAllChosen =
+        laneway_storage::codec::decode(&nothing).unwrap();
     drop(node.inner.router.ask_all(request).await);
 }
 
@@ -191,7 +192,7 @@ async fn received_call_above_the_level_panics() {
     let node = start_at_floor(&dir).await;
     for verb in [
         encryption::ListMasterKeys::NUMBER,
-        messages::jobs::find::FindAllChosen::NUMBER,
+        messages::records::repeats::FindAllChosen::NUMBER,
     ] {
         dispatch(&node.inner, 2, vec![verb].into()).await.unwrap();
     }

@@ -178,7 +178,7 @@ async fn runs(node: &Node, name: &str) -> Vec<u64> {
     let queues = [messages.queue(&queue).await.unwrap()];
     while messages.counts(&queues).await.unwrap()[0].visible > 0 {
         let mut acks = Vec::new();
-        for received in messages.receive(&queue, request, None).await.unwrap() {
+        for received in messages.receive(&queue, request.clone(), None).await.unwrap() {
             let mut attributes = received.message.attributes.iter();
             let time = attributes.find(|attribute| attribute.name == "laneway.scheduledAt");
             times.push(second(str::from_utf8(&time.unwrap().value).unwrap()));
@@ -188,6 +188,7 @@ async fn runs(node: &Node, name: &str) -> Vec<u64> {
             let request = SettleRequest {
                 receipts: acks,
                 lenient: false,
+                extras: Vec::new(),
             };
             messages.settle(&queue, request, None).await.unwrap();
         }

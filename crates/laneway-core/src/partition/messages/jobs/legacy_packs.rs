@@ -1,4 +1,4 @@
-//! The packs that 0.5 to 0.8 wrote: applying their commands, and finding and removing their jobs.
+//! Legacy packs: applying their commands, and finding and removing their jobs.
 //!
 //! **Invariant.** A pack takes the oldest records of its [`Group`], which ended before the present entry. So
 //! the packs of a group do not overlap, and a listing reads them one after another.

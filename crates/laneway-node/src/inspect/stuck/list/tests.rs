@@ -78,6 +78,7 @@ async fn park_groups(node: &Node, groups: Range<u32>) {
         let request = SettleRequest {
             receipts: vec![(received[0].receipt.to_string(), nack)],
             lenient: false,
+            extras: Vec::new(),
         };
         api.settle(&queue, request, None).await.unwrap();
     }
@@ -133,6 +134,7 @@ async fn fail_lane(node: &Node, lane: u32) {
         wait: None,
         auto_ack: false,
         lease_ms: None,
+        context: None,
     };
     let mut popped = node.pop(pop).await.unwrap();
     popped.delivered();
