@@ -55,20 +55,14 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    pub(crate) fn new(
-        messages: Arc<Messages>,
-        router: Arc<Router>,
-        waiters: Arc<Waiters>,
-        quotas: Arc<Quotas>,
-        keyring: Arc<Keyring>,
-    ) -> Self {
+    pub(crate) fn new(messages: Arc<Messages>) -> Self {
         Self {
+            router: Arc::clone(&messages.router),
+            replicas: Arc::clone(&messages.replicas),
+            waiters: Arc::clone(&messages.waiters),
+            quotas: Arc::clone(&messages.quotas),
+            keyring: Arc::clone(&messages.keyring),
             messages,
-            replicas: Arc::clone(&router.replicas),
-            router,
-            waiters,
-            quotas,
-            keyring,
             parked: Arc::default(),
         }
     }

@@ -110,11 +110,11 @@ use crate::waiting::Waiters;
 /// The message queues of a cluster, as one node serves them. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Messages {
-    router: Arc<Router>,
-    replicas: Arc<Replicas>,
-    waiters: Arc<Waiters>,
-    quotas: Arc<Quotas>,
-    keyring: Arc<Keyring>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) waiters: Arc<Waiters>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) keyring: Arc<Keyring>,
     dispatchers: Arc<controls::dispatch::Dispatchers>,
     throttling: Arc<controls::status::Throttling>,
     shared_jump: Arc<controls::held_clock::SharedJump>,

@@ -181,7 +181,7 @@ impl<'a, Cursor: Copy> Pass<'a, Cursor> {
 }
 
 /// Names the partitions that an operation waits for, with the error of the first.
-pub(crate) fn describe_wait<'a>(failed: impl Iterator<Item = (PartitionId, &'a str)>) -> Option<String> {
+fn describe_wait<'a>(failed: impl Iterator<Item = (PartitionId, &'a str)>) -> Option<String> {
     let mut failed: Vec<_> = failed.collect();
     failed.sort_unstable();
     let ids: Vec<_> = failed.iter().map(|(id, _)| id.to_string()).collect();

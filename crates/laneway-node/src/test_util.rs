@@ -22,8 +22,7 @@ use tokio::time::{Instant, sleep};
 use self::machine::TaskDriver;
 pub use self::machine::{TestClock, simulated};
 use self::network::{Endpoint, Network};
-use crate::ports::reserve_address;
-use crate::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError};
+use crate::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError, reserve_address};
 
 /// The data directory on a simulated disk.
 const DATA_DIR: &str = "/data";

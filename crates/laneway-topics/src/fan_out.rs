@@ -297,7 +297,6 @@ impl Topics {
                     copy.dedup_id = Some(Mark::for_copy(*delivery).to_string());
                 }
             }
-            let copies = copies.into_iter().map(Into::into).collect();
             self.messages().send(queue, copies, None).await
         };
         in_time(deliveries.len(), Box::pin(send)).await

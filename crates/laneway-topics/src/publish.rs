@@ -82,6 +82,8 @@ impl Publisher {
                     id: MessageId(new_id(self.topics.messages().now()).0),
                     seq: 0,
                     duplicate: false,
+                    job: None,
+                    chosen_id: None,
                 }
             };
             if !sent.duplicate {

@@ -164,8 +164,6 @@ impl Topics {
         messages: Vec<(NewMessage, Controls)>,
         key: Option<&str>,
     ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
-        let (queue, batch) = (QueueRef::from(queue), messages.into_iter().map(Into::into));
-        let results = self.messages().send(&queue, batch.collect(), key).await?;
-        Ok(results.into_iter().map(|result| Ok(result?.sent)).collect())
+        self.messages().send(&QueueRef::from(queue), messages, key).await
     }
 }

@@ -329,6 +329,7 @@ impl Delivery {
             wait_seconds: Some(if is_long_poll { 20 } else { 0 }),
             visibility_seconds: (held + LEASE_MARGIN).as_secs().try_into().ok(),
             bytes_max: Some(BATCH_BYTES as u64),
+            context: None,
         };
         let (messages, queue) = (self.broker.store.messages.clone(), QueueRef::from(&*self.queue));
         let budget = self.broker.reads.clone();

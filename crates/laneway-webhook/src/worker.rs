@@ -212,6 +212,7 @@ impl Worker {
                 wait_seconds: Some(0),
                 visibility_seconds: Some(self.visibility_seconds()),
                 bytes_max: Some(bytes_max),
+                context: None,
             };
             let receive = Box::pin(self.context.node.message_queues().receive(&queue, request, None));
             let Ok((Ok(mut batch), _charge)) = timeout_at(deadline, self.context.budget.scope(receive)).await

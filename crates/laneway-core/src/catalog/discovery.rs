@@ -99,11 +99,6 @@ impl CatalogMachine {
         }
     }
 
-    /// Whether it is kept that the group discovers queues by this.
-    pub fn discovers(&self, by: Discovery<'_>, group: &str) -> bool {
-        self.is_subscribed(&by.into(), group) || self.discovery(by, group).is_some()
-    }
-
     /// The hidden queue, and the group's registration there.
     fn discovery(&self, by: Discovery<'_>, group: &str) -> Option<(QueueId, &GroupRow)> {
         let queue = self.queue(&by.queue())?.id;

@@ -33,7 +33,8 @@ impl Node {
     /// The level to tell clients. A node that knows none reports its highest: if that is too high, a request
     /// is rejected instead of being stored with less.
     pub fn presumed_feature_level(&self) -> FeatureLevel {
-        self.known_feature_level().unwrap_or(self.feature_level_max())
+        self.known_feature_level()
+            .unwrap_or_else(|| self.feature_level_max())
     }
 
     /// Fails as `Unavailable` if this node has not read the catalog yet, and cannot do so now.

@@ -40,6 +40,7 @@ use crate::local_node::LocalNode;
 use crate::messages::Messages;
 use crate::migrate;
 use crate::options::{NodeConfig, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
+use crate::quotas::Quotas;
 use crate::relay::Relay;
 use crate::routing::Router;
 use crate::routing::liveness::Liveness;
@@ -316,8 +317,10 @@ impl Foundation {
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let keyring =
             Arc::new(Keyring::new(&self.config.encryption_keys).with_master_keys(&replicas.settings));
-        let quotas = crate::quotas::Quotas::new(Arc::clone(&router), crate::schedules::rates::of_entry);
-        let quotas = Arc::new(quotas);
+        let quotas = Arc::new(Quotas::new(
+            Arc::clone(&router),
+            crate::schedules::rates::of_entry,
+        ));
         let messages = Arc::new(Messages::new(
             Arc::clone(&router),
             Arc::clone(&waiters),
@@ -336,13 +339,7 @@ impl Foundation {
         let cluster = Cluster::new(Arc::clone(&router), self.config.peers, self.clock_guard);
         let cluster = Arc::new(cluster);
         let inner = Arc::new(Inner {
-            jobs: Jobs::new(
-                Arc::clone(&messages),
-                Arc::clone(&router),
-                Arc::clone(&waiters),
-                Arc::clone(&quotas),
-                Arc::clone(&keyring),
-            ),
+            jobs: Jobs::new(Arc::clone(&messages)),
             access: Access::new(Arc::clone(&router), keyring.clone(), quotas, background.clone()),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),

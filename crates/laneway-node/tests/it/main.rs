@@ -27,4 +27,4 @@ mod waiting;
 
 use test_seed as _;
 
-use laneway_node::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError};
+use laneway_node::{Node, NodeConfig, NodeSettings, PeerNetOptions, StartError, reserve_address};

@@ -139,6 +139,7 @@ impl Client {
             SettleRequest {
                 receipts: receipts.collect(),
                 lenient: false,
+                extras: Vec::new(),
             },
             fresh_key(),
         );

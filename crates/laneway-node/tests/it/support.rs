@@ -72,6 +72,7 @@ pub(crate) fn pop_request(queue: &str) -> PopRequest {
         wait: None,
         auto_ack: false,
         lease_ms: None,
+        context: None,
     }
 }
 

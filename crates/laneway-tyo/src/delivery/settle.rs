@@ -123,6 +123,7 @@ impl Delivery {
                 SettleRequest {
                     receipts,
                     lenient: true,
+                    extras: Vec::new(),
                 },
                 None,
             )

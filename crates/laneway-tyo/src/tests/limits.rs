@@ -291,7 +291,7 @@ fn durable_subscription_costs_the_same_whatever_exists() {
             ..ReceiveRequest::default()
         };
         loop {
-            let mut receive = Box::pin(messages.receive(&polled, request, None));
+            let mut receive = Box::pin(messages.receive(&polled, request.clone(), None));
             let counting = poll_fn(|cx| {
                 counted.fetch_add(1, Relaxed);
                 receive.as_mut().poll(cx)

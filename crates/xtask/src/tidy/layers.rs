@@ -33,6 +33,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["hash", "identity", "memory", "options", "runtime"],
             &["api", "level_file"],
             &["background", "local_node", "process"],
+            &["migrate"],
             &["routing"],
             &["registry"],
             &["budget", "cluster", "pacing", "relay", "stuck", "waiting"],

@@ -61,10 +61,11 @@ async fn finish_job(node: &Node) {
         messages_max: 1,
         ..ReceiveRequest::default()
     };
-    let received = eventually(async || api.receive(&queue, request, None).await.unwrap().pop()).await;
+    let received = eventually(async || api.receive(&queue, request.clone(), None).await.unwrap().pop()).await;
     let ack = SettleRequest {
         receipts: vec![(received.receipt.to_string(), SettleAction::Ack)],
         lenient: false,
+        extras: Vec::new(),
     };
     let acked = api
         .settle(

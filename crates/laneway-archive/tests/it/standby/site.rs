@@ -32,7 +32,7 @@ pub(super) fn process<T>(work: impl Future<Output = T>) -> T {
 
 /// A node with two partitions on `disk`.
 pub(super) fn target(disk: &SimVfs) -> Target {
-    let mut target = Target::new(small(Path::new("/data")).into());
+    let mut target = Target::new(small(Path::new("/data")));
     target.config.partitions = 2;
     target.config.storage.wal_segment_bytes = 64 << 10;
     target.seams = simulated(disk, Instant::now());

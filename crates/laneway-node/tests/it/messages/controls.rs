@@ -19,9 +19,7 @@ async fn replacement_does_not_wait_for_the_backoff_of_its_predecessor() {
             unique,
             ..Controls::default()
         };
-        let sent = q
-            .api
-            .send(&q.queue, vec![(numbered(number), controls).into()], None);
+        let sent = q.api.send(&q.queue, vec![(numbered(number), controls)], None);
         sent.await.unwrap().remove(0).unwrap();
     };
     replace(1).await;
@@ -102,6 +100,7 @@ async fn healthy_partitions_deliver_their_share_of_max_in_flight() {
         let request = SettleRequest {
             receipts: vec![(received.receipt.to_string(), SettleAction::Ack)],
             lenient: false,
+            extras: Vec::new(),
         };
         retry(async || Ok(q.api.settle(&q.queue, request.clone(), None).await?.remove(0)?)).await;
     }

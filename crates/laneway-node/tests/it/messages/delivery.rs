@@ -121,7 +121,7 @@ async fn long_poll_wakes_on_a_delay_an_expiry_a_resume_and_a_deletion() {
         ..up_to(1)
     };
     let poll = async || {
-        tokio::time::timeout(SOON, q.api.receive(&q.queue, request, None))
+        tokio::time::timeout(SOON, q.api.receive(&q.queue, request.clone(), None))
             .await
             .expect("the poll wakes")
     };

@@ -30,6 +30,7 @@ async fn receipts_and_idempotency_keys_outlive_splits() {
     let request = SettleRequest {
         receipts: receipts.collect(),
         lenient: false,
+        extras: Vec::new(),
     };
     let settle = async || {
         q.api

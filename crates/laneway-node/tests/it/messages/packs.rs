@@ -72,7 +72,7 @@ impl History {
         retry(async || {
             let sent = api.send(queue, numbers.clone().map(job).collect(), Some(&key));
             let sent = sent.await?.into_iter();
-            sent.map(|it| it.map(|it| (it.job.unwrap(), it.sent.duplicate)))
+            sent.map(|it| it.map(|it| (it.job.unwrap(), it.duplicate)))
                 .collect()
         })
         .await

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use laneway_core::messages::Setting;
+use laneway_node::messages::ReceiveMode;
 use tokio::time::timeout;
 
 use super::*;
@@ -36,8 +37,10 @@ async fn begin_waiting(queue: &Client) {
         wait_seconds: Some(60),
         ..up_to(1)
     };
-    let stopped = std::future::ready(());
-    let received = queue.api.receive_until(&queue.queue, request, None, stopped);
+    let stopped = Box::pin(std::future::ready(()));
+    let received = queue
+        .api
+        .receive_until(&queue.queue, request, ReceiveMode::Key(None), stopped);
     assert!(received.await.expect("the queue exists").is_empty());
 }
 

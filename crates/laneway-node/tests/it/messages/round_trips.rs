@@ -52,7 +52,7 @@ async fn send_at(node: &Node, queue: &Client, number: u32, priority: u8) {
     };
     let sent = node
         .message_queues()
-        .send(&queue.queue, vec![(numbered(number), controls).into()], None);
+        .send(&queue.queue, vec![(numbered(number), controls)], None);
     sent.await.unwrap().remove(0).unwrap();
 }
 

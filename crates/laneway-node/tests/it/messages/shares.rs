@@ -132,6 +132,7 @@ async fn work(queue: &Client, action: &SettleAction) -> Vec<u32> {
         let request = SettleRequest {
             receipts,
             lenient: false,
+            extras: Vec::new(),
         };
         let results = queue.api.settle(&queue.queue, request, None).await.unwrap();
         assert!(results.iter().all(Result::is_ok), "{results:?}");
@@ -538,6 +539,7 @@ async fn single_receives_drain_a_full_node_unslowed_and_free_memory() {
         let request = SettleRequest {
             receipts: vec![(batch[0].receipt.to_string(), SettleAction::Ack)],
             lenient: false,
+            extras: Vec::new(),
         };
         api.settle(queue, request, None).await.unwrap();
         assert!(

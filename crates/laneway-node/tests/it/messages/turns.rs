@@ -38,7 +38,7 @@ async fn send(queue: &Client, number: u32, priority: u8) {
         priority,
         ..Controls::default()
     };
-    let outgoing = vec![(numbered(number), controls).into()];
+    let outgoing = vec![(numbered(number), controls)];
     let sent = queue.api.send(&queue.queue, outgoing, None).await;
     sent.unwrap().remove(0).unwrap();
 }
@@ -95,6 +95,7 @@ impl Fleet {
                 let request = SettleRequest {
                     receipts: vec![(it.receipt.to_string(), SettleAction::Ack)],
                     lenient: false,
+                    extras: Vec::new(),
                 };
                 retry(async || queue.api.settle(&queue.queue, request.clone(), None).await).await;
             }
@@ -302,6 +303,7 @@ async fn retry_reaches_a_healthy_worker_wherever_a_broken_one_waits() {
                     let request = SettleRequest {
                         receipts: vec![(received.receipt.to_string(), nack)],
                         lenient: false,
+                        extras: Vec::new(),
                     };
                     broken.api.settle(&broken.queue, request, None).await.unwrap();
                 }

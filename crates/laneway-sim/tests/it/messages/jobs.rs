@@ -4,6 +4,7 @@ use laneway_core::command::Block;
 use laneway_core::ids::{QueueId, Slot};
 use laneway_core::messages::controls::*;
 use laneway_core::messages::jobs::Recipient;
+use laneway_core::messages::limits::{Limit, Rate};
 use laneway_core::messages::*;
 use laneway_core::time::WallTime;
 use rand::Rng;

@@ -47,30 +47,22 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
     (
         Check::Python,
         "the old contracts name private modules that have moved",
-        &[
-            "test_imports.py::test_the_import_contracts_hold",
-        ],
+        &["test_imports.py::test_the_import_contracts_hold"],
     ),
     (
         Check::Python,
         "retention deletes no job, so the worker does not warn of it",
-        &[
-            "test_job_queues.py::test_an_existing_queue_stays_as_it_is_*",
-        ],
+        &["test_job_queues.py::test_an_existing_queue_stays_as_it_is_*"],
     ),
     (
         Check::Python,
         "an error no longer quotes a value",
-        &[
-            "test_values.py::test_an_argument_that_loses_its_type_or_a_part_is_logged_once[Note-value11-*",
-        ],
+        &["test_values.py::test_an_argument_that_loses_its_type_or_a_part_is_logged_once[Note-value11-*"],
     ),
     (
         Check::Python,
         "a job with a group or key no longer overlaps its retry",
-        &[
-            "test_worker_rules.py::test_a_call_that_hangs_is_logged_and_retried[retry]",
-        ],
+        &["test_worker_rules.py::test_a_call_that_hangs_is_logged_and_retried[retry]"],
     ),
     (
         Check::Typescript,
@@ -107,9 +99,7 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
     (
         Check::Typescript,
         "retention deletes no job, so the worker does not warn of it",
-        &[
-            "an existing queue stays as it is, and its worker warns*",
-        ],
+        &["an existing queue stays as it is, and its worker warns*"],
     ),
     (
         Check::Typescript,
@@ -122,8 +112,6 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
     (
         Check::Typescript,
         "a job with a group or key no longer overlaps its retry",
-        &[
-            "by default, a handler that ignores its timeout is*",
-        ],
+        &["by default, a handler that ignores its timeout is*"],
     ),
 ];
