@@ -7,7 +7,7 @@ use laneway_node::ErrorClass;
 use laneway_node::access::Principal;
 use laneway_node::jobs::Jobs;
 use laneway_node::messages::{
-    Attribute, Backoff, Controls, JobRequest, MessageId, Messages, NewMessage, Outgoing, RetryPolicy, Unique,
+    Attribute, Backoff, Controls, JobRequest, MessageId, NewMessage, Outgoing, RetryPolicy, Unique,
 };
 use laneway_wire::queues as wire;
 

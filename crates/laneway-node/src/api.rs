@@ -14,14 +14,12 @@ pub mod triage;
 pub(crate) mod unsettled;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::catalog::SettingsPatch;
 use laneway_core::command::AckStatus;
 use laneway_core::ids::{BundleId, DeadLetterId, LaneId, LeaseId, MessageId, Offset, ParseIdError};
 use laneway_core::reply::{AckedItem, DeadLetter};
-use laneway_core::settings::GroupStart;
 use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 

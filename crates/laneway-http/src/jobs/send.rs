@@ -36,17 +36,17 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
         .map_err(ApiError::bad_request)?;
     let accepted = Box::pin(store(&call, &queue, outgoing)).await?;
     let id = accepted.job_ref().ok_or_else(|| {
-        let first = accepted.sent.id;
+        let first = accepted.id;
         let text = format!("this is a duplicate of message {first}, which has no job record");
         ApiError::with_code(StatusCode::CONFLICT, "conflict", text)
     })?;
     let mut response = wire::SendJobResponse::default();
-    (response.id, response.duplicate) = (id.to_string(), accepted.sent.duplicate);
+    (response.id, response.duplicate) = (id.to_string(), accepted.duplicate);
     if wait_seconds > 0 {
         call.release_body();
         let waiting = async {
             // A duplicate does not wait for a job that its caller may not read.
-            if accepted.sent.duplicate {
+            if accepted.duplicate {
                 read(&call, id, 0).await?;
             }
             read(&call, id, wait_seconds).await

@@ -258,6 +258,7 @@ pub(crate) fn parse(
         auto_ack,
         lease_ms: lease_seconds.map(|seconds| seconds * 1000),
         source,
+        context: None,
     })
 }
 

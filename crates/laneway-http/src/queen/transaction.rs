@@ -241,7 +241,7 @@ fn count(
 ) -> TransactionCounts {
     let is_duplicate = |reply: &&PushReply| matches!(reply, PushReply::Duplicate(_));
     let duplicate =
-        pushes.iter().filter(is_duplicate).count() + sent.values().filter(|it| it.sent.duplicate).count();
+        pushes.iter().filter(is_duplicate).count() + sent.values().filter(|it| it.duplicate).count();
     let sends = ops.iter().filter(|op| op.is_send()).count();
     TransactionCounts {
         pushed: pushes.len() + sends - duplicate,

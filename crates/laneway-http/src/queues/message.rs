@@ -51,8 +51,8 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
         .await
         .map_err(|error| error.advise_creation(&queue, has_jobs))?;
     let results = results.into_iter().map(|result| {
-        let sent = result.as_ref().ok().map(|accepted| accepted.sent);
-        let job_id = result.as_ref().ok().and_then(SentMessage::job_ref);
+        let sent = result.as_ref().ok();
+        let job_id = sent.and_then(SentMessage::job_ref);
         let result = wire::SendResult {
             message_id: sent.map(|sent| sent.id.to_string()),
             seq: sent.map(|sent| sent.seq),

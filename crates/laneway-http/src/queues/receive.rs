@@ -117,6 +117,7 @@ async fn release(call: &Call, queue: &QueueRef, surplus: Vec<Delivered>) {
     let request = SettleRequest {
         receipts: receipts.collect(),
         lenient: true,
+        extras: Vec::new(),
     };
     drop(call.messages().settle(queue, request, None).await);
 }

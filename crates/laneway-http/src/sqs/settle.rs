@@ -68,7 +68,15 @@ impl Change {
         let lenient = !queue.is_fifo();
         let settled = call
             .messages()
-            .settle(name, SettleRequest { receipts, lenient }, None)
+            .settle(
+                name,
+                SettleRequest {
+                    receipts,
+                    lenient,
+                    extras: Vec::new(),
+                },
+                None,
+            )
             .await?;
         for (result, settled) in results.iter_mut().filter(|result| result.is_ok()).zip(settled) {
             match settled {

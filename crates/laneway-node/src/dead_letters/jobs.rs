@@ -9,7 +9,6 @@ use super::{DeadLetters, Kind};
 use crate::api::triage::Action;
 use crate::jobs::Jobs;
 use crate::jobs::actions::{JobAction, MatchedJobs, Target};
-use crate::messages::Messages;
 use crate::messages::error::failed;
 use crate::messages::records::read::Response;
 

@@ -21,7 +21,7 @@ use crate::api::{ErrorClass, RequestError};
 use crate::messages::error::failed;
 use crate::messages::leader::Apply;
 use crate::messages::records::read::Response;
-use crate::messages::{Error, Messages, Queue, WallTime};
+use crate::messages::{Error, Queue, WallTime};
 
 /// Commands in flight at once. Those for one partition share log entries.
 const CONCURRENT_COMMANDS_MAX: usize = 64;

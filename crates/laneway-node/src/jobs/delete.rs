@@ -17,10 +17,10 @@ use super::Jobs;
 use super::errors::{has_dead_letter, undeletable};
 use super::packs::delete::{DeleteInPacks, format_cursor, parse_cursor};
 use crate::api::RequestError;
+use crate::messages::Error;
 use crate::messages::error::failed;
 use crate::messages::leader::Leader;
 use crate::messages::records::read::Response;
-use crate::messages::{Error, Messages};
 use crate::routing::{AtLeader, Route, RouteTable, unexpected};
 
 /// Jobs or workflows that one request deletes.

@@ -2,7 +2,7 @@
 
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::messages::Position;
-use laneway_core::messages::jobs::{EntryKind, JobId, JobRef, PackKey};
+use laneway_core::messages::jobs::{JobId, JobRef};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ use crate::messages::outgoing::name_in;
 use crate::messages::placement::{unique_hash, unique_slot};
 use crate::messages::records::read::Response;
 use crate::messages::records::repeats::find_in_any_slot;
-use crate::messages::{Messages, QueueRef, WallTime, validate};
+use crate::messages::{QueueRef, validate};
 use crate::routing::AtLeader;
 
 /// The job that a message or dead letter is.

@@ -13,7 +13,7 @@ use crate::budget;
 use crate::messages::error::failed;
 use crate::messages::leader::Leader;
 use crate::messages::records::read::{FullJob, JobStatus, Response};
-use crate::messages::{Error, Messages, Page, PageRequest, WallTime, validate};
+use crate::messages::{Error, Page, PageRequest, WallTime, validate};
 use crate::routing::AtLeader;
 
 /// Room for a job without its values, with a long error.

@@ -1,26 +1,21 @@
 //! Reading, awaiting and cancelling one job. All reads are linearizable.
 
-use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
-use laneway_core::ids::{LaneId, Offset, PartitionId};
-use laneway_core::messages::jobs::{JobDetails, JobId, JobRef, JobState, JobView, JobWait, Located, PackKey};
+use futures_util::future::BoxFuture;
+use laneway_core::ids::PartitionId;
+use laneway_core::messages::jobs::{JobId, JobRef, JobState};
 use laneway_core::messages::workflows::{WorkflowCommand, WorkflowRefusal};
-use laneway_core::state::value_lane;
 use laneway_replica::Replicas;
-use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};
 
 use super::Jobs;
 use super::errors::{done_but_unread, job_not_found, refused};
-use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::api::{ErrorClass, RequestError};
 use crate::budget;
 use crate::messages::leader::Leader;
-use crate::messages::records::log::{self, JobLog, LOG_BYTES_MAX};
+use crate::messages::records::log::{self};
 use crate::messages::records::read::{
     FullJob, JobStatus, LARGE_RECORD_BYTES, RECORD_BYTES, Response, has_large_result,
 };
-use crate::messages::records::request::ARGUMENT_BYTES_MAX;
-use crate::messages::{Messages, SentMessage};
 use crate::routing::AtLeader;
 
 /// A linearizable read of a job of this project.

@@ -17,7 +17,7 @@ use crate::messages::leader::Leader;
 use crate::messages::records::log::{self, LOG_BYTES_MAX};
 use crate::messages::records::read::{FullJob, JobStatus, PROGRESS_BYTES_MAX, Response};
 use crate::messages::records::request::ARGUMENT_BYTES_MAX;
-use crate::messages::{Messages, PageRequest, validate};
+use crate::messages::{PageRequest, validate};
 
 /// Jobs that one scan reads. It reads fewer while memory is short.
 const SCAN_JOBS_MIN: u64 = 32;

@@ -8,9 +8,9 @@ use super::Jobs;
 use super::list::{format_cursor, resume};
 use super::packs::delete as packs;
 use super::select::JobSelection;
+use crate::messages::Error;
 use crate::messages::error::failed;
 use crate::messages::records::read::Response;
-use crate::messages::{Error, Messages};
 
 /// Precedes the cursor of a count that is among the record packs.
 const PACKS: &str = "packs.";

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Jobs;
 use crate::api::RequestError;
 use crate::messages::error::failed;
-use crate::messages::{Messages, validate};
+use crate::messages::validate;
 
 /// The pause between reads, for the ends whose signal is lost.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

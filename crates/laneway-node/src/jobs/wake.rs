@@ -13,7 +13,7 @@ use crate::messages::idempotency::idempotency;
 use crate::messages::leader::Apply;
 use crate::messages::payloads::write_block;
 use crate::messages::records::read::{PROGRESS_BYTES_MAX, Response};
-use crate::messages::{Error, ErrorCode, Messages, Queue};
+use crate::messages::{Error, ErrorCode, Queue};
 
 impl Jobs {
     /// Stores a signal for the job's next run, and ends its sleep. A repeat with the same key succeeds

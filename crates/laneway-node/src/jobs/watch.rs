@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::Jobs;
 use crate::messages::leader::Indexed;
 use crate::messages::records::running::ReadRunning;
-use crate::messages::{Error, Messages, QueueRef, validate};
+use crate::messages::{Error, QueueRef, validate};
 
 /// A node without a replica must renew its subscriptions to ends this often.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(2);

@@ -21,7 +21,6 @@ use super::{Lanes, PopRequest};
 use crate::api::{Conflation, ErrorClass, ErrorCode, PopSource, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::PopReply;
 use crate::waiting::Waiter;
-use crate::waiting::context::ReceiveContext;
 
 pub(crate) use deliver::Claim;
 #[cfg(test)]

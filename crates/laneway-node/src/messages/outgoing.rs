@@ -1,10 +1,10 @@
 //! What a sender gives the broker with a message, and what it gets back.
 
 use laneway_core::messages::controls::{Due, Once};
-use laneway_core::messages::jobs::{JobId, JobRef, JobRetry, NAME_BYTES_MAX, SenderId, clipped};
+use laneway_core::messages::jobs::{JobRetry, NAME_BYTES_MAX, SenderId, clipped};
 use serde::Serialize;
 
-use super::{Attribute, DeadLetterInfo, NewMessage, SentMessage, WallTime};
+use super::{Attribute, DeadLetterInfo, NewMessage, WallTime};
 
 /// The attribute that holds a job's name.
 pub const NAME_ATTRIBUTE: &str = "job";

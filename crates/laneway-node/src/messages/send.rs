@@ -18,7 +18,7 @@ use super::outgoing::{Controls, Outgoing};
 use super::records::repeats::SeenIds;
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
-use super::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime, spans};
+use super::{Error, ErrorCode, Messages, Queue, QueueRef, SentMessage, WallTime, spans};
 use crate::routing::{Route, RouteTable};
 
 /// How often a send is validated again because the queue changed under it.

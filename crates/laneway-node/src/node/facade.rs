@@ -13,9 +13,7 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use crate::api::*;
-use crate::lanes::dead_letters::Audience;
 use crate::lanes::{PopReply, PopRequest};
-use crate::waiting::context::ReceiveContext;
 
 impl Node {
     /// Where spans go, if this node traces.

@@ -44,6 +44,7 @@ use crate::quotas::Quotas;
 use crate::relay::Relay;
 use crate::routing::Router;
 use crate::routing::liveness::Liveness;
+use crate::schedules::{Schedules, rates};
 use crate::state::State;
 use crate::transactions::Transactions;
 use crate::waiting::{Feed, Waiters};
@@ -317,10 +318,7 @@ impl Foundation {
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let keyring =
             Arc::new(Keyring::new(&self.config.encryption_keys).with_master_keys(&replicas.settings));
-        let quotas = Arc::new(Quotas::new(
-            Arc::clone(&router),
-            crate::schedules::rates::of_entry,
-        ));
+        let quotas = Arc::new(Quotas::new(Arc::clone(&router), rates::of_entry));
         let messages = Arc::new(Messages::new(
             Arc::clone(&router),
             Arc::clone(&waiters),
@@ -345,7 +343,7 @@ impl Foundation {
             relay: Relay::new(Arc::clone(&router)),
             keyring,
             dead_letters: Arc::clone(&inspector.dead_letters),
-            schedules: crate::schedules::Schedules::new(Arc::clone(&state), Arc::clone(&messages)),
+            schedules: Schedules::new(Arc::clone(&state), Arc::clone(&messages)),
             inspector,
             messages,
             lanes,

@@ -295,14 +295,12 @@ impl Schedules {
     async fn send(&self, queue: &Queue, run: Run<'_>, key: Option<&str>) -> Result<Delivered, RequestError> {
         let batch = vec![run.outgoing(queue, self.messages.attribute_prefix())];
         let results = self.messages.send(&queue.into(), batch, key).await;
-        let sent @ SentMessage { job, .. } = results
+        let SentMessage {
+            id, duplicate, job, ..
+        } = results
             .and_then(|mut results| results.remove(0))
             .map_err(request_error)?;
-        Ok(Delivered {
-            id: sent.id,
-            duplicate: sent.duplicate,
-            job,
-        })
+        Ok(Delivered { id, duplicate, job })
     }
 
     fn check_lane_message(&self, stored: &Stored, content: &Content) -> Result<(), RequestError> {

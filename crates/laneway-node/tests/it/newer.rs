@@ -118,7 +118,7 @@ impl PeerService for Silent {
 
 /// Starts node 2, which has pinned the level before the floor and supports levels up to `max`.
 async fn start_old_peer(max: FeatureLevel) -> (Peers, String) {
-    let address = format!("127.0.0.1:{}", laneway_rig::free_port().unwrap());
+    let address = format!("127.0.0.1:{}", laneway_rig::free_port().expect("a port is free"));
     let options = PeerOptions {
         introduction: NodeIntroduction {
             cluster: "dev".to_owned(),
@@ -135,7 +135,7 @@ async fn start_old_peer(max: FeatureLevel) -> (Peers, String) {
     };
     let levels = FeatureLevel(FeatureLevel::FLOOR.0 - 1)..=max;
     let peer = Peers::start_with_levels(Arc::new(TcpTransport), options, Arc::new(Silent), levels);
-    (peer.await.unwrap(), address)
+    (peer.await.expect("the peer starts"), address)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -285,7 +285,7 @@ impl RetryArgs {
         // Without it, Queen's routes replay to every group.
         to.only_failed_group = self
             .named_audience()
-            .unwrap_or(!self.is_redirect())
+            .unwrap_or_else(|| !self.is_redirect())
             .then_some(true);
         shown(json, &client.replay_with(&letter, &to).await?, replayed)
     }

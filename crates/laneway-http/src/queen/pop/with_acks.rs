@@ -32,7 +32,7 @@ async fn ack_and_pop(
     let caller = gateway.principal();
     caller.check(Permission::Settle)?;
     let query = parts.uri.query().unwrap_or_default();
-    let pop = parse(
+    let mut pop = parse(
         source(parts.uri.path())?,
         query,
         gateway.config.group_start_default,

@@ -212,12 +212,9 @@ pub(super) fn result<'a>(
     index: usize,
     kind: Kind,
     op: &MessageOp,
-    accepted: Option<&SentMessage>,
+    sent: Option<&SentMessage>,
 ) -> AnyResult<'a> {
-    let (sent, job) = (
-        accepted.map(|it| it.sent),
-        accepted.and_then(SentMessage::job_ref),
-    );
+    let job = sent.and_then(SentMessage::job_ref);
     let (success, queue_name) = (true, name_of(op));
     if !op.is_send() {
         return AnyResult::Message(MessageOperationResult::AckMessage {

@@ -21,7 +21,7 @@ use crate::messages::error::failed;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::write_block;
 use crate::messages::records::read::{RESULT_BYTES_MAX, Response};
-use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, validate};
+use crate::messages::{Error, ErrorCode, Queue, QueueRef, Receipt, SettleError, validate};
 use crate::routing::{AtLeader, Route};
 
 const VALUE_BYTES_MAX: usize = 256 << 10;

@@ -25,7 +25,7 @@ use crate::jobs::errors::job_not_found;
 use crate::messages::error::failed;
 use crate::messages::idempotency::hash64;
 use crate::messages::records::read::{JobStatus, Response};
-use crate::messages::{Error, Messages, WallTime};
+use crate::messages::{Error, WallTime};
 
 const PAGE_BYTES: u64 = 16 << 10;
 

@@ -14,7 +14,7 @@ use crate::jobs::actions::MatchedJobs;
 use crate::messages::error::failed;
 use crate::messages::leader::Apply;
 use crate::messages::records::read::Response;
-use crate::messages::{Error, ErrorCode, Messages, Page, Queue, QueueRef, SettleError, WallTime};
+use crate::messages::{Error, ErrorCode, Page, Queue, QueueRef, SettleError, WallTime};
 
 const PAGE_BYTES: u64 = 256 << 10;
 

@@ -20,7 +20,7 @@ use crate::budget;
 use crate::jobs::Jobs;
 use crate::messages::error::failed;
 use crate::messages::leader::Leader;
-use crate::messages::{Messages, Receipt, SettleError, WallTime};
+use crate::messages::{Receipt, SettleError, WallTime};
 use crate::routing::{AtLeader, unexpected};
 
 const PAGE_ENTRIES_MAX: u32 = 128;

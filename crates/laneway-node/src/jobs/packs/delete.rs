@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::RequestError;
 use crate::jobs::Jobs;
-use crate::messages::Messages;
 use crate::messages::leader::Leader;
 use crate::messages::records::packs::decode_job;
 use crate::routing::{AtLeader, unexpected};

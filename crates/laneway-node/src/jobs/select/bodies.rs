@@ -15,7 +15,6 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::budget;
 use crate::jobs::Jobs;
 use crate::jobs::arguments::ArgumentsPart;
-use crate::messages::Messages;
 use crate::messages::leader::Leader;
 use crate::messages::records::read::JobStatus;
 use crate::routing::{AtLeader, unreadable};

@@ -11,10 +11,10 @@ use super::read::WorkflowStatus;
 use crate::api::{ErrorClass, RequestError};
 use crate::jobs::Jobs;
 use crate::jobs::errors::{done_but_unread, refused};
+use crate::messages::Error;
 use crate::messages::error::failed;
 use crate::messages::leader::Leader;
 use crate::messages::records::read::Response;
-use crate::messages::{Error, Messages};
 use crate::routing::{AtLeader, RetryDeadline, unexpected};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -24,7 +24,7 @@ use crate::messages::payloads::write_block;
 use crate::messages::records::read::Response;
 use crate::messages::routed::envelope;
 use crate::messages::validate::{self, BATCH_BYTES_MAX, ID_CHARS_MAX, KEEP_SECONDS};
-use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError};
+use crate::messages::{Error, ErrorCode, Queue, QueueRef, Receipt, SettleError};
 use crate::routing::unexpected;
 
 const DAY_SECONDS: u32 = 86_400;

@@ -18,7 +18,7 @@ use crate::jobs::Jobs;
 use crate::messages::error::failed;
 use crate::messages::leader::Leader;
 use crate::messages::records::read::Response;
-use crate::messages::{Error, Messages, Page, PageRequest, WallTime, validate};
+use crate::messages::{Error, Page, PageRequest, WallTime, validate};
 use crate::routing::AtLeader;
 
 const STATES: [WorkflowState; 5] = [

@@ -17,7 +17,7 @@ use crate::jobs::errors::{step_not_found, workflow_not_found};
 use crate::messages::error::failed;
 use crate::messages::leader::Leader;
 use crate::messages::records::read::{FullJob, JobStatus, LARGE_RECORD_BYTES, RECORD_BYTES, Response};
-use crate::messages::{Messages, Page, PageRequest, validate};
+use crate::messages::{Page, PageRequest, validate};
 use crate::routing::AtLeader;
 
 /// Records that one page looks at in a partition.

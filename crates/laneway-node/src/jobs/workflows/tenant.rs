@@ -8,7 +8,7 @@ use crate::api::RequestError;
 use crate::jobs::Jobs;
 use crate::messages::error::failed;
 use crate::messages::placement::tenant_slot;
-use crate::messages::{Error, Messages, Queue, validate};
+use crate::messages::{Error, Queue, validate};
 
 impl WorkflowRequest {
     /// Takes the tenant from the workflow or else from one of its jobs, and gives it to all of them.

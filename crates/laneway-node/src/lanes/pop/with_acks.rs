@@ -14,7 +14,6 @@ use super::round::Round;
 use super::{LeaderTimeout, empty_reply};
 use crate::api::{AckReply, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::{Lanes, PopReply, PopRequest};
-use crate::waiting::context::ReceiveContext;
 
 impl Lanes {
     /// Runs `acks`, which are for `lanes`, and pops what is ready without waiting.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use laneway_core::ids::Offset;
-use laneway_core::messages::jobs::{JobId, PackFrame};
+use laneway_core::messages::jobs::JobId;
 use laneway_core::state::value_lane;
 use laneway_storage::codec::{self, DecodeError};
 
 use super::read::{FullJob, JobStatus};
-use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::api::RequestError;
 use crate::messages::leader::Leader;
 use crate::routing::unreadable;
 

@@ -3,17 +3,15 @@
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
-use laneway_core::messages::jobs::{JobDetails, JobId, JobRef, JobState, JobView, JobWait, Located, PackKey};
-use laneway_core::messages::workflows::{WorkflowCommand, WorkflowRefusal};
+use laneway_core::messages::jobs::{JobDetails, JobId, JobView, JobWait, Located, PackKey};
 use laneway_core::state::value_lane;
 use laneway_replica::Replicas;
 use laneway_storage::payload::StoredMessage;
 use serde::{Deserialize, Serialize};
 
-use super::log::{self, JobLog, LOG_BYTES_MAX};
+use super::log::{JobLog, LOG_BYTES_MAX};
 use super::request::ARGUMENT_BYTES_MAX;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::budget;
 use crate::messages::leader::Leader;
 use crate::messages::{Messages, SentMessage};
 use crate::routing::AtLeader;

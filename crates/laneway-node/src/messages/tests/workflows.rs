@@ -9,7 +9,6 @@ use crate::messages::receive::ReceiveMode;
 use crate::messages::records::context::Delivered;
 use crate::messages::records::settling::Extras;
 use crate::test_util::grow;
-use crate::waiting::context::ReceiveContext;
 use laneway_core::messages::jobs::JobState;
 use laneway_core::messages::workflows::When;
 

@@ -10,7 +10,6 @@ use crate::node::verbs::tests::from_hex;
 use crate::routing::call::downcast;
 use crate::routing::{Verb, wire};
 use crate::test_util::{TestCluster, until};
-use crate::waiting::context::ReceiveContext;
 use crate::{Node, NodeSettings};
 
 /// The recorded calls with this verb, and their responses.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_core::command::AckStatus;
 use laneway_node::messages::Controls;
-use laneway_node::waiting::ReceiveContext;
 use laneway_node::{AckRequest, PopLanes, PopReply, PopRequest};
 use tokio::time::{Instant, sleep_until};
 

@@ -339,12 +339,13 @@ async fn log_that_finds_no_memory_is_marked_and_counted() {
         dropped: 0,
         lines: vec![LogLine::new(1, "lost".to_owned())],
     };
+    let receipt = log.receipt.to_string();
     let extras = Extras {
         log: Some(log.into()),
         ..Default::default()
     };
     let request = SettleRequest {
-        receipts: vec![(log.receipt.to_string(), SettleAction::Ack)],
+        receipts: vec![(receipt, SettleAction::Ack)],
         lenient: false,
         extras: vec![extras],
     };
