@@ -57,7 +57,7 @@ pub(super) fn unpack(
 #[cfg(test)]
 mod tests {
     use laneway_core::ids::{MessageId, QueueId};
-    use laneway_core::messages::jobs::{JobEnd, JobRecord, JobState, JobView, PackWriter};
+    use laneway_core::messages::jobs::{JobEnd, JobRecord, JobState, JobView, PackFrame, PackWriter};
     use laneway_core::time::WallTime;
 
     use super::*;
