@@ -34,6 +34,7 @@ mod queen;
 mod query;
 mod queue_kind;
 mod queues;
+mod rate;
 mod schedules;
 mod sending;
 mod server;

@@ -4,7 +4,7 @@ pub(crate) mod access;
 pub(crate) mod any_id;
 pub(crate) mod append;
 pub(crate) mod call;
-pub(crate) mod controls;
+mod controls;
 pub(crate) mod groups;
 pub(crate) mod job_defaults;
 mod log;

@@ -114,7 +114,7 @@ pub(crate) async fn commit_floor(replicas: &Replicas, local: &LocalNode) -> Resu
         "data of an older release was migrated"
     );
     for note in inherited::notes(&replicas.catalog.machine()) {
-        tracing::warn!("{note}");
+        tracing::warn!(note, "this cluster differs from a new one");
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{Segments, check_names};
 use crate::query::Query;
-use crate::queues::controls::rate_to_wire;
+use crate::rate::rate_to_wire;
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let query = Query::parse(request.uri().query().unwrap_or_default())?;

@@ -10,6 +10,7 @@ use laneway_wire::queues::{self as wire, OnExhausted};
 
 use super::call::Call;
 use crate::error::ApiError;
+use crate::rate::rate_to_wire;
 
 const IN_FLIGHT_MAX: u32 = 1_000_000;
 
@@ -178,10 +179,6 @@ pub(super) fn limit_to_wire(limit: Limit) -> wire::KeyLimits {
     shown.rate = limit.rate.map(rate_to_wire);
     shown.max_in_flight = limit.in_flight_max;
     shown
-}
-
-pub(crate) fn rate_to_wire(rate: Rate) -> wire::Rate {
-    wire::Rate::new(rate.count, rate.per_seconds).with_burst(rate.burst)
 }
 
 fn control_counts(counts: ControlCounts) -> wire::JobCounts {

@@ -1,6 +1,6 @@
 //! A lane message's headers, and the id that a timer promised.
 //!
-//! The released types that carry a message cannot gain fields, so both travel in its producer's name, as
+//! The stored types that carry a message cannot gain fields, so both travel in its producer's name, as
 //! `NUL ‖ id ‖ NUL ‖ headers ‖ NUL ‖ producer`. Only this crate packs and unpacks it; the others use the
 //! methods that this file gives a message.
 

@@ -1,7 +1,6 @@
 //! Pop: resolve the queues, claim where work is ready, and wait if there is none.
 
 mod deliver;
-pub(super) mod request;
 mod room;
 mod round;
 mod settle;

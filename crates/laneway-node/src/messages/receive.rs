@@ -180,8 +180,8 @@ fn hash_request(
 pub enum ReceiveMode<'a> {
     /// With the client's idempotency key, if any.
     Key(Option<&'a str>),
-    /// A repeat of this id within five minutes returns the same messages and restarts their timeouts. Once one
-    /// of them is settled, changed or timed out, the id has no effect.
+    /// A repeat of this id within five minutes returns the same messages and restarts their timeouts. Once
+    /// one of them is settled, changed or timed out, the id has no effect.
     Attempt(&'a str),
     /// At most one message of each group of a FIFO queue.
     OnePerGroup,
