@@ -54,6 +54,7 @@ pub(super) fn pop_request(pop: &Pop<'_>) -> PopRequest {
         wait: pop.wait_ms.map(std::time::Duration::from_millis),
         auto_ack: pop.auto_ack,
         lease_ms: pop.lease_seconds.map(|seconds| seconds * 1_000),
+        context: None,
     }
 }
 

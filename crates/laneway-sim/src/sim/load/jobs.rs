@@ -396,9 +396,9 @@ impl Client {
             ..NewMessage::default()
         };
         until("sending a job", STEP_MAX, async || {
-            let batch = vec![(message.clone(), job.clone()).into()];
+            let batch = vec![(message.clone(), job.clone())];
             let sent = self.broker.on_queue(queue, Some(&key), async |api, queue, key| {
-                Ok(api.send(queue, batch, key).await?.remove(0)?.sent)
+                api.send(queue, batch, key).await?.remove(0)
             });
             sent.await.map_err(text)
         })

@@ -294,6 +294,7 @@ impl Round<'_> {
             wait,
             auto_ack,
             lease_ms: Some(3000),
+            context: None,
         }
     }
 }

@@ -220,6 +220,7 @@ impl MessageBroker for SimBroker {
         let request = SettleRequest {
             receipts: receipts.collect(),
             lenient: false,
+            extras: Vec::new(),
         };
         self.on_queue(queue, key, async |api, queue, key| {
             let results = api.settle(queue, request, key).await?.into_iter();

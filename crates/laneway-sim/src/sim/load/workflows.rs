@@ -22,8 +22,8 @@ use laneway_core::messages::workflows::{StepState, When, WorkflowId, WorkflowSta
 use laneway_node::jobs::Jobs;
 use laneway_node::jobs::workflows::{StepJob, StepRequest, WorkflowRequest, WorkflowStatus};
 use laneway_node::messages::{
-    DEFAULT_PROJECT, Delivered, Extras, JobContext, JobRequest, JobStatus, Messages, NewMessage, NewRedrive,
-    Outgoing, PageRequest, QueuePatch, QueueRef, ReceiveMode, ReceiveRequest, ReceivedMessage, SentMessage,
+    DEFAULT_PROJECT, Delivered, Extras, JobContext, JobRequest, JobStatus, NewMessage, NewRedrive, Outgoing,
+    PageRequest, QueuePatch, QueueRef, ReceiveMode, ReceiveRequest, ReceivedMessage, SentMessage,
     SettleAction, SettleError, SettleRequest, WallTime,
 };
 use laneway_node::waiting::ReceiveContext;
@@ -437,7 +437,7 @@ impl Run {
         if let JobRef::Chosen(_) = reference {
             // By then an eager leader may have moved the record to disk.
             client.pause(0..=600).await;
-            let again = self.send_job(client, job, None).await?.sent;
+            let again = self.send_job(client, job, None).await?;
             let filter = JobFilter {
                 project: DEFAULT_PROJECT.to_owned(),
                 queue: Some(self.queue.clone()),
@@ -451,9 +451,7 @@ impl Run {
             })
             .await?;
             let is_listed = page.items.iter().any(|it| it.job.id == id);
-            if !(again.duplicate && again.id == accepted.sent.id && is_listed)
-                || status.job.record.attempts > 1
-            {
+            if !(again.duplicate && again.id == accepted.id && is_listed) || status.job.record.attempts > 1 {
                 return Err(format!(
                     "{status:?} was sent again as {again:?}, and listed: {is_listed}"
                 ));

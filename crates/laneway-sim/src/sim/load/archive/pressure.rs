@@ -221,6 +221,7 @@ async fn settle(
             .map(|job| (job.receipt.to_string(), action.clone()))
             .collect(),
         lenient: false,
+        extras: Vec::new(),
     };
     let settled = broker.on_queue(queue, None, async |api, queue, key| {
         api.settle(queue, request, key).await

@@ -166,13 +166,13 @@ impl Relay {
         broker: &mut SimBroker,
         arrived: &mut BTreeMap<(String, u64), String>,
     ) -> Attempt<()> {
-        let request = ReceiveRequest {
-            messages_max: 100,
-            wait_seconds: Some(1),
-            visibility_seconds: Some(VISIBILITY_SECONDS),
-            ..ReceiveRequest::default()
-        };
         loop {
+            let request = ReceiveRequest {
+                messages_max: 100,
+                wait_seconds: Some(1),
+                visibility_seconds: Some(VISIBILITY_SECONDS),
+                ..ReceiveRequest::default()
+            };
             let batch = broker
                 .on_queue(&self.target, None, async move |api, queue, key| {
                     api.receive(queue, request, key).await

@@ -9,7 +9,6 @@ use laneway_node::messages::{
     DEFAULT_PROJECT, Delivered, DeliveryLog, Extras, JobRequest, JobStatus, LogLine, Receipt, ReceiveMode,
     ReceiveRequest, SettleAction, SettleRequest,
 };
-use laneway_node::waiting::ReceiveContext;
 
 use super::{Checked, Client, MessageBroker, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
 use crate::workload::Broker;

@@ -11,7 +11,6 @@ use laneway_node::jobs::{Entry, EventId, JobEvent, NewEntries};
 use laneway_node::messages::{
     DEFAULT_PROJECT, Delivered, JobRequest, QueueRef, ReceiveMode, ReceiveRequest, SettleError,
 };
-use laneway_node::waiting::ReceiveContext;
 
 use super::{Checked, Client, MessageBroker, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
 use crate::workload::Broker;

@@ -9,7 +9,6 @@ use laneway_core::messages::jobs::{AttemptEnd, JobId};
 use laneway_node::messages::{
     DEFAULT_PROJECT, Delivered, JobRequest, JobStatus, ReceiveMode, ReceiveRequest, SettleAction,
 };
-use laneway_node::waiting::ReceiveContext;
 
 use super::{Checked, Client, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
 use crate::workload::Broker;
