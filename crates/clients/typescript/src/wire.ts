@@ -229,6 +229,7 @@ export interface components {
       deadLetters: number;
       downNodes?: number[];
       failingJobs?: components['schemas']['FailingJob'][];
+      finalizeDue?: boolean;
       fullNodes?: components['schemas']['FullNode'][];
       fullQueues?: components['schemas']['QueueSummary'][];
       gaps?: components['schemas']['HistoryGap'][];

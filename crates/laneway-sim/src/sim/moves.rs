@@ -113,6 +113,7 @@ fn pop_request(queue: &str, wait: Option<Duration>) -> PopRequest {
         wait,
         auto_ack: true,
         lease_ms: None,
+        context: None,
     }
 }
 

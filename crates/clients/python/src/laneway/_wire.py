@@ -3296,6 +3296,7 @@ class ClusterOverview(TypedDict):
     deadLetters: int
     downNodes: NotRequired[list[int]]
     failingJobs: NotRequired[list[FailingJob]]
+    finalizeDue: NotRequired[bool]
     fullNodes: NotRequired[list[FullNode]]
     fullQueues: NotRequired[list[QueueSummary]]
     gaps: NotRequired[list[HistoryGap]]
