@@ -75,7 +75,7 @@ impl LostReceives {
 mod tests {
     use std::time::Duration;
 
-    use tokio::io::{AsyncBufReadExt, BufReader};
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::{TcpListener, TcpStream};
     use tokio::sync::Notify;
 
@@ -97,6 +97,15 @@ mod tests {
         }
     }
 
+    /// Responds to the worker's first request as a proxy that hides `/health` does.
+    async fn hide_health(listener: &TcpListener) {
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        assert_eq!(lines.next_line().await.unwrap().unwrap(), "GET /health HTTP/1.1");
+        while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+        let response = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+        lines.into_inner().write_all(response).await.unwrap();
+    }
+
     #[tokio::test]
     async fn a_stop_reports_its_cancelled_poll_and_succeeds_even_if_that_fails() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -105,6 +114,7 @@ mod tests {
         let stop = Notify::new();
         let running = worker.run(|_: Message| async { Ok(()) }, stop.notified());
         let broker = async {
+            hide_health(&listener).await;
             let (id, _poll) = next_with(&listener, RECEIVE_ID_HEADER).await;
             stop.notify_one();
             for _ in 0..2 {

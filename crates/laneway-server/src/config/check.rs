@@ -104,7 +104,8 @@ pub(super) fn node(raw: &RawNodeFile, checker: &Checker<'_>) -> Result<(), Confi
     let level = FeatureLevel(raw.feature_level_max);
     let (floor, latest) = (FeatureLevel::FLOOR, FeatureLevel::LATEST);
     if level.0 != 0 && !(floor..=latest).contains(&level) {
-        let wanted = format!("from {floor} to {latest}, or 0 for the newest: a node offers no earlier level");
+        let wanted =
+            format!("from {floor} to {latest}, or 0 for the newest: this release offers no other level");
         return Err(checker.refusal("feature_level_max", level, wanted));
     }
     if raw.memory_bytes_max > 0 {
