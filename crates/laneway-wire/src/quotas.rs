@@ -48,6 +48,7 @@ pub struct ProjectQuotas {
     pub lanes: QuotaUsage,
     pub stored_bytes: QuotaUsage,
     pub subscriptions: QuotaUsage,
+    /// How often the project's schedules run.
     #[serde(default)]
     pub schedule_runs_per_minute: QuotaUsage,
     /// False if some partition did not respond, so that its lanes and bytes are missing.
