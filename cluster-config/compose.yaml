@@ -21,6 +21,8 @@ x-node: &node
 x-environment: &environment
   LANEWAY_NODES: 1=node-1:7632,2=node-2:7632,3=node-3:7632
   LANEWAY_PEER_LISTEN: 0.0.0.0:7632
+  # Turn this off after the first start, so that nodes without their volumes form no new, empty cluster.
+  LANEWAY_BOOTSTRAP: "true"
 
 services:
   node-1:

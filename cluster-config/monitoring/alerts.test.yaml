@@ -56,6 +56,22 @@ tests:
           - { labels: '{alertname="LanewayTopicMessagesDropped"}', value: 1 }
           - { labels: '{alertname="LanewayDeadLettersGrowing", queue="failing"}', value: 1 }
 
+  - name: timestamps that are ahead or behind fire, but a small offset does not
+    interval: 1m
+    input_series:
+      - series: laneway_clock_offset_seconds{instance="ahead"}
+        values: 7200-3x10
+      - series: laneway_clock_offset_seconds{instance="behind"}
+        values: -7200+3x10
+      - series: laneway_clock_offset_seconds{instance="right"}
+        values: 1x10
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="LanewayClockOffset", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{instance="ahead"}', value: 1 }
+          - { labels: '{instance="behind"}', value: 1 }
+
   - name: stuck lanes fire, also through an outage, but retries and dead-letter queues do not
     interval: 1m
     input_series:

@@ -71,7 +71,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} rejects pushes because its disk is low."
+          summary: "{{ $labels.instance }} rejects pushes because its disk lacks space or inodes. Its status says which."
           runbook_url: docs/operations.md#lanewaydisklow
       - alert: LanewayDiskFilling
         expr: predict_linear(laneway_disk_free_bytes[1h], 6 * 3600) < 0
@@ -127,6 +127,13 @@ groups:
         annotations:
           summary: "Correct the clock of {{ $labels.instance }}, or run laneway ctl cluster confirm-clock."
           runbook_url: docs/operations.md#lanewayclockjump
+      - alert: LanewayClockOffset
+        expr: abs(laneway_clock_offset_seconds) > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Timestamps on {{ $labels.instance }} differ from the clock by {{ $value | humanizeDuration }}. Check that the clock is right."
+          runbook_url: docs/operations.md#lanewayclockoffset
       - alert: LanewayCertificateExpiring
         expr: laneway_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

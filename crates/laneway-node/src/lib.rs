@@ -33,6 +33,7 @@ pub mod access;
 mod api;
 pub mod background;
 pub mod backup;
+mod bootstrap_record;
 pub mod bounded_json;
 pub mod budget;
 pub mod cluster;

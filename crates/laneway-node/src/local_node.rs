@@ -8,6 +8,7 @@ use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
 use parking_lot::Mutex;
 
+use crate::bootstrap_record::BootstrapRecord;
 use crate::identity::{Identity, IdentityError, write_whole};
 
 /// The identity, and the files beside it. Its cluster id is set once.
@@ -22,6 +23,7 @@ pub(crate) struct LocalNode {
     /// Random for each start.
     process: u64,
     has_data_aside: bool,
+    pub(crate) bootstrap_record: BootstrapRecord,
     /// This process has made the data directory.
     pub(crate) started_empty: bool,
     /// Held while this node migrates the catalog.
@@ -35,6 +37,7 @@ impl LocalNode {
         dir: PathBuf,
         fingerprint: u64,
         has_data_aside: bool,
+        bootstrap_record: BootstrapRecord,
         started_empty: bool,
     ) -> Self {
         Self {
@@ -45,6 +48,7 @@ impl LocalNode {
             fingerprint,
             process: rand::random(),
             has_data_aside,
+            bootstrap_record,
             started_empty,
             migrating: tokio::sync::Mutex::default(),
         }
@@ -67,7 +71,7 @@ impl LocalNode {
             fingerprint: self.fingerprint,
             raft_id: identity.raft_id(),
             process: self.process,
-            founded: identity.cluster_id != 0,
+            founded: identity.cluster_id != 0 || self.bootstrap_record.forbids_bootstrap(),
             has_data_aside: self.has_data_aside,
             cluster: identity.cluster,
         }
@@ -112,6 +116,7 @@ impl LocalNode {
             ..identity.clone()
         };
         joined.write(&*self.vfs, &self.dir)?;
+        self.bootstrap_record.save(&*self.vfs);
         *identity = joined;
         drop(identity);
         peers.introduce_as(self.introduction());

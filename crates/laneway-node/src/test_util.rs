@@ -10,11 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_replica::seams::Seams;
 use laneway_storage::vfs::{Crash, SimVfs, Vfs};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep};
@@ -123,6 +125,8 @@ pub struct TestCluster {
     pub addresses: BTreeMap<u16, String>,
     /// The clock of all simulated nodes.
     pub clock: Arc<TestClock>,
+    /// By node index.
+    clock_errors_us: Mutex<BTreeMap<usize, Arc<AtomicI64>>>,
     network: Arc<Network>,
     stalled: watch::Sender<Vec<usize>>,
     tune: fn(&mut NodeConfig),
@@ -151,6 +155,7 @@ impl TestCluster {
             network: Arc::default(),
             stalled: watch::Sender::default(),
             clock: Arc::new(TestClock::new(Instant::now())),
+            clock_errors_us: Mutex::default(),
             tune,
             _turn: None,
         }
@@ -214,7 +219,10 @@ impl TestCluster {
                 network: Arc::clone(&self.network),
                 node: at,
             }),
-            clock: self.clock.clone(),
+            clock: Arc::new(machine::NodeClock {
+                right: Arc::clone(&self.clock),
+                error_us: self.clock_error_us(at),
+            }),
             wal_driver: Some(Arc::new(TaskDriver {
                 node: at,
                 stalled: self.stalled.clone(),
@@ -279,6 +287,18 @@ impl TestCluster {
     pub fn stall_disks(&self, nodes: &[usize]) {
         assert!(self.dirs.is_empty(), "a real disk cannot be stalled");
         self.stalled.send_replace(nodes.to_vec());
+    }
+
+    /// Sets the time of day of these simulated nodes this far ahead of [`Self::clock`], or behind it.
+    pub fn set_clock_error(&self, nodes: &[usize], seconds: i64) {
+        for at in nodes {
+            self.clock_error_us(*at)
+                .store(seconds * 1_000_000, Ordering::Relaxed);
+        }
+    }
+
+    fn clock_error_us(&self, at: usize) -> Arc<AtomicI64> {
+        Arc::clone(self.clock_errors_us.lock().entry(at).or_default())
     }
 
     /// Delays the traffic between simulated nodes by this much in each direction.

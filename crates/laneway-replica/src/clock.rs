@@ -2,6 +2,7 @@
 //! monotonic lease time. Replicas read only those, so they agree on the time. See `docs/internals/time.md`.
 
 mod cluster;
+mod offset;
 mod platform;
 
 use std::fmt;
@@ -10,6 +11,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 pub use cluster::ClusterClock;
+pub use offset::ClockOffset;
+
+/// Wall stamps gain or lose at most one part in this many against the monotonic clock.
+const SLEW_DIVISOR: u64 = 20;
 
 /// How long a measured skew stays valid for lease time, in µs.
 const SKEW_WINDOW_US: u64 = 10_000_000;
@@ -115,12 +120,12 @@ impl LeaderClock {
         let last = self.last.wall.0;
         let elapsed = mono.saturating_sub(self.last_mono);
         let slowest = last
-            .saturating_add(elapsed - elapsed / 20)
+            .saturating_add(elapsed - elapsed / SLEW_DIVISOR)
             .max(last.saturating_add(1));
         let fastest = if self.can_jump_now(clock, mono) {
             u64::MAX
         } else {
-            last.saturating_add(elapsed + elapsed / 20)
+            last.saturating_add(elapsed + elapsed / SLEW_DIVISOR)
         };
         WallTime(wall.min(fastest.max(clock.confirmed_us())).max(slowest))
     }

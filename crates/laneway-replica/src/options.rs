@@ -18,6 +18,11 @@ pub struct NodeSettings {
     pub clock_jump_ms_max: u64,
     /// Stamps follow an accepted forward jump at once, instead of slewing. For `laneway dev`.
     pub follows_clock_jumps: bool,
+    /// Whether a cluster may be bootstrapped when no node has data.
+    pub may_bootstrap: bool,
+    /// The places, outside the data directory, for the file that records a bootstrap and forbids another.
+    /// The first that is writable gets it. Without any, nothing is recorded.
+    pub bootstrap_files: Vec<std::path::PathBuf>,
     /// The key that API keys and other secrets derive from. The same on every node.
     pub master_key: Option<MasterKey>,
     /// Earlier master keys, newest first. What was derived from them stays valid.
@@ -64,6 +69,8 @@ impl Default for NodeSettings {
             // Longer than a weekend.
             clock_jump_ms_max: 72 * 3_600_000,
             follows_clock_jumps: false,
+            may_bootstrap: true,
+            bootstrap_files: Vec::new(),
             master_key: None,
             old_master_keys: Vec::new(),
             feature_level_max: FeatureLevel::LATEST,

@@ -12,6 +12,7 @@ pub(crate) use setup::Setup;
 pub(crate) use sources::Sources;
 
 mod archive;
+mod bootstrap;
 mod check;
 mod convert;
 mod jwt;

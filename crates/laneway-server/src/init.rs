@@ -109,11 +109,12 @@ pub(crate) fn init(args: &InitArgs) -> Result<()> {
     if !args.san.is_empty() {
         files.push((dir.join(SAN_FILE), args.san.join("\n") + "\n"));
     }
+    let id = hex::encode(&EncryptionKey::random()?.0[..4]);
     for member in &members {
         let names = [&[member.host.to_string()], &args.san[..]].concat();
         let issued = authority.issue(member.node, &names, args.days)?;
         let own = [
-            ("node.toml", member.node_file()),
+            ("node.toml", member.node_file(&id)),
             ("cluster.toml", cluster.clone()),
             ("ca.crt", ca.cert.clone()),
             ("tls.crt", issued.cert),

@@ -72,7 +72,11 @@ pub(crate) async fn negotiated(gateway: Gateway, request: Request) -> Result<Res
 }
 
 pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let (scrape, placement) = tokio::join!(Scrape::of(&gateway.node), gateway.node.placement());
+    let (scrape, placement, clock_offset) = tokio::join!(
+        Scrape::of(&gateway.node),
+        gateway.node.placement(),
+        gateway.node.clock_offset_seconds()
+    );
     let mut page = Page::default();
     series::node(&mut page, &scrape.status, &scrape.metrics);
     series::memory(
@@ -86,7 +90,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     super::deployment::series(&mut page, &gateway);
     super::archive::series(&mut page, gateway.node.archive());
     super::load::metrics(&mut page, &gateway.node);
-    series::clock(&mut page, &gateway.node);
+    series::clock(&mut page, &gateway.node, clock_offset);
     series::http(&mut page, &gateway);
     super::topics::totals(&mut page, &gateway);
     super::webhooks::totals(&mut page, gateway.node.message_queues());

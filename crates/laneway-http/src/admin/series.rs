@@ -27,7 +27,7 @@ pub(super) fn node(page: &mut Page, status: &NodeStatus, metrics: &Metrics) {
     page.add_all(&[], &[
         ("memory_resident_bytes", metrics.memory_bytes, "Resident memory of the process."),
         ("disk_free_bytes", status.disk_free_bytes, "Free space on the data directory's file system."),
-        ("disk_low", status.disk_low.into(), "1 while pushes are rejected because the disk is low."),
+        ("disk_low", status.disk_low.into(), "1 while pushes are rejected because the disk lacks space or inodes."),
         ("parked_pops", status.parked_pops, "Waiting long polls."),
         ("messages_duplicate_total", metrics.duplicates, "Pushed messages that were duplicates."),
         ("wal_bytes", storage.wal_bytes, "Size of the WAL segments in use."),
@@ -112,7 +112,14 @@ pub(super) fn cluster(page: &mut Page, node: &Node, cluster: &ClusterStatus) {
     }
 }
 
-pub(super) fn clock(page: &mut Page, node: &Node) {
+pub(super) fn clock(page: &mut Page, node: &Node, offset_seconds: i64) {
+    let help = "How far the timestamps of the partitions that this node leads are ahead of the clock; negative if behind.";
+    page.add(
+        "clock_offset_seconds",
+        help,
+        &[],
+        Value::Float(offset_seconds as f64),
+    );
     let seconds = node.clock_jump().unwrap_or_default().as_secs();
     let help = "Size of a clock jump that awaits confirmation; 0 if none.";
     page.add("clock_jump_seconds", help, &[], Value::Int(seconds));
@@ -215,7 +222,7 @@ pub(super) fn message_queue(page: &mut Page, report: &MessageQueueReport) {
         ("message_queue_visible", counts.visible, "Messages that can be received."),
         ("message_queue_in_flight", counts.in_flight, "Messages that are received and not settled."),
         ("message_queue_delayed", counts.delayed, "Messages that wait for their delay to end."),
-        ("message_queue_oldest_visible_seconds", oldest, "Age of the oldest visible message; 0 if none."),
+        ("message_queue_oldest_visible_seconds", oldest, "Age of the oldest visible message that no limit or pause of its group holds back; 0 if none."),
         ("message_queue_dead_letters", counts.dead_lettered, "Its messages now in its dead-letter queue."),
         ("message_queue_dead_lettered_total", counts.dead_lettered_total, "Messages dead-lettered."),
         ("message_queue_is_dead_letter_queue", report.is_dead_letter_queue.into(), "1 if it takes the dead letters of a queue or realm."),

@@ -3,8 +3,10 @@
 //! Only the node with the lowest number founds, and only once every node of the cluster file has said that it
 //! has no data. It writes the voters down, has every node write the cluster's id down, and only then gives
 //! the groups their first membership: so a founding that is cut short goes on after a restart, and no second
-//! cluster can come to be beside it.
+//! cluster can come to be beside it. Any node's [record](crate::bootstrap_record) of an earlier bootstrap
+//! prevents a new one.
 
+use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +39,8 @@ enum Chance {
     Found(Vec<u64>),
     /// All nodes are empty, and damaged data of these was moved aside: it may be all that there is.
     Refuse(Vec<u16>),
+    /// All nodes are empty, and one of them knows of an earlier bootstrap.
+    FoundedBefore,
     /// These nodes have not answered yet; when all have, it is for `founder` to found the cluster.
     Wait { missing: Vec<u16>, founder: u16 },
 }
@@ -83,14 +87,20 @@ async fn wait_for_chance(cluster: &Cluster, peers: &Peers) -> Option<(u64, Vec<u
         .filter_map(|peer| Some((peer, peers.view(peer)?)))
         .collect();
     let local = &cluster.router.local;
-    let mut last_logged: Option<tokio::time::Instant> = None;
+    let mut last_logged: Option<(tokio::time::Instant, Discriminant<Chance>)> = None;
     let mut clocks_by: Option<tokio::time::Instant> = None;
     loop {
         let known: Vec<_> = views
             .iter()
             .map(|(peer, view)| (*peer, view.borrow().peer.clone()))
             .collect();
-        match chance(&local.introduction(), &known) {
+        let chance = chance(&local.introduction(), &known);
+        let should_log = last_logged
+            .is_none_or(|(at, logged)| logged != discriminant(&chance) || at.elapsed() >= WAIT_LOGGED_EVERY);
+        if should_log {
+            last_logged = Some((tokio::time::Instant::now(), discriminant(&chance)));
+        }
+        match chance {
             Chance::Join(cluster_id) => return Some((cluster_id, Vec::new())),
             Chance::Found(voters) => {
                 // The first stamps follow the clocks of all: one that is wrong must not be the first to lead.
@@ -100,20 +110,17 @@ async fn wait_for_chance(cluster: &Cluster, peers: &Peers) -> Option<(u64, Vec<u
                     return Some((rand::random::<u64>().max(1), voters));
                 }
             }
-            Chance::Refuse(nodes) => {
-                if last_logged.is_none_or(|at| at.elapsed() >= WAIT_LOGGED_EVERY) {
-                    last_logged = Some(tokio::time::Instant::now());
-                    tracing::error!(
-                        ?nodes,
-                        "bootstrap blocked: no node has data, and these nodes moved corrupt data aside; restore their damaged-* directories, or delete them if they are not needed, then restart the nodes"
-                    );
-                }
-            }
+            _ if !should_log => {}
+            Chance::Refuse(nodes) => tracing::error!(
+                ?nodes,
+                "bootstrap blocked: no node has data, and these nodes moved corrupt data aside; restore their damaged-* directories, or delete them if they are not needed, then restart the nodes"
+            ),
+            Chance::FoundedBefore => tracing::error!(
+                reason = cluster.router.bootstrap_refusal(),
+                "refusing to bootstrap the cluster a second time"
+            ),
             Chance::Wait { missing, founder } => {
-                if last_logged.is_none_or(|at| at.elapsed() >= WAIT_LOGGED_EVERY) {
-                    last_logged = Some(tokio::time::Instant::now());
-                    log_wait(&missing, founder, cluster.router.refusals().as_deref());
-                }
+                log_wait(&missing, founder, cluster.router.refusals().as_deref());
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -155,7 +162,10 @@ fn chance(us: &NodeIntroduction, peers: &[(u16, Option<NodeIntroduction>)]) -> C
     }
     let numbers = peers.iter().map(|(peer, _)| *peer);
     let founder = numbers.fold(us.node(), u16::min);
-    if founder != us.node() || !missing.is_empty() {
+    let mut all = peers.iter().filter_map(|(_, peer)| peer.as_ref()).chain([us]);
+    if missing.is_empty() && aside.is_empty() && all.any(|node| node.founded) {
+        Chance::FoundedBefore
+    } else if founder != us.node() || !missing.is_empty() {
         Chance::Wait { missing, founder }
     } else if aside.is_empty() {
         Chance::Found(voters)

@@ -5,7 +5,7 @@ use laneway_core::messages::jobs::{JobId, JobRetry, SenderId};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
-use super::Attribute;
+use super::{Attribute, WallTime};
 
 /// The name of the attribute that holds a message's [`Header`]. No client can send it, and none is shown it.
 pub(super) const HEADER_NAME: &str = "\0";
@@ -21,6 +21,8 @@ enum Tag {
     DeadJob(Box<DeadJob>),
     /// Needs feature level 10.
     Owner(SenderId),
+    /// Needs feature level 10.
+    DeliverAt(WallTime),
 }
 
 /// What a record knows beyond its message. It is stored in the dead letter's [`Header`].
@@ -47,6 +49,8 @@ pub(crate) struct Header {
     pub(super) dead_job: Option<Box<DeadJob>>,
     /// That of its record, for a replay that has to make the record again.
     pub(super) owner: Option<SenderId>,
+    /// The time by the cluster clock for which it is scheduled. A message with a delay has none.
+    pub(super) deliver_at: Option<WallTime>,
 }
 
 impl Header {
@@ -60,6 +64,7 @@ impl Header {
             self.is_job.then_some(Tag::Job),
             self.dead_job.clone().map(Tag::DeadJob),
             self.owner.map(Tag::Owner),
+            self.deliver_at.map(Tag::DeliverAt),
         ];
         let tags: Vec<_> = tags.into_iter().flatten().collect();
         (!tags.is_empty()).then(|| Attribute {
@@ -82,9 +87,18 @@ impl Header {
                 Tag::Job => header.is_job = true,
                 Tag::DeadJob(job) => header.dead_job = Some(job),
                 Tag::Owner(owner) => header.owner = Some(owner),
+                Tag::DeliverAt(time) => header.deliver_at = Some(time),
             }
         }
         header
+    }
+
+    pub(super) fn set_deliver_at(attributes: &mut Vec<Attribute>, deliver_at: Option<WallTime>) {
+        let header = Self {
+            deliver_at,
+            ..Self::take(attributes)
+        };
+        attributes.extend(header.to_attribute());
     }
 
     /// Reads the header and removes it, before a client sees the attributes.
@@ -109,6 +123,7 @@ mod tests {
             is_job: false,
             dead_job: None,
             owner: None,
+            deliver_at: None,
         };
         let mut attributes = vec![Attribute::text("a", "b")];
         attributes.extend(header.to_attribute());
@@ -129,5 +144,9 @@ mod tests {
         let stored = owned.to_attribute().unwrap();
         assert_eq!(stored.value[..], [1, 1, 6, 1]);
         assert_eq!(Header::read(&[stored]), owned);
+        let mut attributes = Vec::new();
+        Header::set_deliver_at(&mut attributes, Some(WallTime(9)));
+        assert_eq!(attributes[0].value[..], [1, 1, 7, 9]);
+        assert_eq!(Header::read(&attributes).deliver_at, Some(WallTime(9)));
     }
 }

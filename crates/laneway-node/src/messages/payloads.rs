@@ -278,7 +278,22 @@ pub(super) fn skip_older(
     Ok(offsets.start)
 }
 
-pub(super) fn requeue(from: Position, mut stored: Stored, to: RequeueTo, blob: &mut Vec<u8>) -> Requeue {
+/// A copy for which a previous `deliverAt` no longer counts.
+pub(super) fn requeue(from: Position, stored: Stored, to: RequeueTo, blob: &mut Vec<u8>) -> Requeue {
+    requeue_for(from, stored, to, None, blob)
+}
+
+/// A copy with this [`Header::deliver_at`].
+pub(super) fn requeue_for(
+    from: Position,
+    mut stored: Stored,
+    to: RequeueTo,
+    deliver_at: Option<WallTime>,
+    blob: &mut Vec<u8>,
+) -> Requeue {
+    if stored.header().deliver_at != deliver_at {
+        Header::set_deliver_at(&mut stored.envelope.attributes, deliver_at);
+    }
     let sent = stored.sent();
     (stored.envelope.sent, stored.envelope.retained_since) = (Some(sent), None);
     Requeue {

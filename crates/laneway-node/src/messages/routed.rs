@@ -13,6 +13,7 @@ use laneway_raft::FeatureLevel;
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
+use super::controls::deliver_at;
 use super::header::Header;
 use super::idempotency::hash128;
 use super::leader::Apply;
@@ -72,6 +73,11 @@ impl<'a> Routed<'a> {
         let group = keys.group.or(keys.tenant).unwrap_or_default();
         let encrypts = controls.encrypts || queue.is_encrypted();
         let sealed = messages.keyring.seal_body(&queue.name, &message.body, encrypts)?;
+        let is_job = outgoing.keep_seconds.is_some();
+        let mut envelope = envelope(message, controls, is_keyed, is_job, owner);
+        if let Some(time) = due.and_then(|due| deliver_at::to_store(&messages.replicas, due)) {
+            Header::set_deliver_at(&mut envelope.attributes, Some(time));
+        }
         Ok(Self {
             index,
             duplicates: Vec::new(),
@@ -104,13 +110,7 @@ impl<'a> Routed<'a> {
             envelope: Envelope {
                 id_seed,
                 dedup_id,
-                ..envelope(
-                    message,
-                    controls,
-                    is_keyed,
-                    outgoing.keep_seconds.is_some(),
-                    owner,
-                )
+                ..envelope
             },
             body: sealed.map_or(Cow::Borrowed(&message.body[..]), Cow::Owned),
         })
@@ -278,6 +278,7 @@ pub(crate) fn envelope(
         is_job,
         dead_job: None,
         owner,
+        deliver_at: None,
     };
     let mut attributes = message.stored_attributes();
     attributes.extend(controls.reserved.iter().cloned().chain(header.to_attribute()));

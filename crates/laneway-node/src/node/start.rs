@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use laneway_raft::{FeatureLevel, PeerOptions, Peers, run_blocking};
 use laneway_replica::seams::Seams;
-use laneway_replica::{Replicas, Setup};
+use laneway_replica::{IDENTITY_FILE, Replicas, Setup};
 use laneway_storage::rows::RowStore;
 use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::{Wal, WalOpenError, WalOptions, WalRecovery};
@@ -28,6 +28,7 @@ use super::{Inner, Node, close_wal};
 use crate::access::Access;
 use crate::background::Runner;
 use crate::backup::archive::Archiving;
+use crate::bootstrap_record::BootstrapRecord;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::recovery::fence;
 use crate::cluster::{Cluster, corruption, restored};
@@ -94,6 +95,7 @@ struct Foundation {
     fenced: BTreeSet<u64>,
     new: bool,
     has_data_aside: bool,
+    bootstrap_record: BootstrapRecord,
     is_undecided: bool,
     wal: Wal,
     wal_segments: usize,
@@ -113,13 +115,9 @@ impl Foundation {
         let vfs = Arc::clone(&seams.vfs);
         let dir = config.data_dir.clone();
         let in_dir = |source| io_error(dir.display(), source);
+        let bootstrap_record = check_bootstrap(&config, &*vfs)?;
         vfs.create_dir_all(&dir).map_err(in_dir)?;
-        let lock = vfs
-            .lock_exclusive(&dir.join(LOCK_FILE))
-            .map_err(|error| match error.kind() {
-                std::io::ErrorKind::WouldBlock => StartError::DataDirInUse { dir: dir.clone() },
-                _ => in_dir(error),
-            })?;
+        let lock = lock(&*vfs, &dir)?;
         restored::finish_discard(&*vfs, &dir).map_err(in_dir)?;
         let level = upgrade::read_level(&*vfs, &dir, config.settings.feature_level_max)?;
         let found = upgrade::read_identity(&*vfs, &dir)?;
@@ -160,6 +158,9 @@ impl Foundation {
                 .write(&*vfs, &dir)
                 .map_err(|error| io_error("writing the identity", std::io::Error::other(error)))?;
         }
+        if identity.cluster_id != 0 {
+            bootstrap_record.save(&*vfs);
+        }
         Ok(Self {
             levels: level..=config.settings.feature_level_max,
             config,
@@ -169,6 +170,7 @@ impl Foundation {
             fenced,
             new,
             has_data_aside,
+            bootstrap_record,
             is_undecided: restored::is_undecided(&*vfs, &dir, &wal),
             wal,
             wal_segments: recovery.segments,
@@ -198,6 +200,7 @@ impl Foundation {
             self.config.data_dir.clone(),
             net.map_or(0, |net| net.fingerprint),
             self.has_data_aside,
+            self.bootstrap_record.clone(),
             self.new,
         );
         Arc::new(local)
@@ -477,6 +480,29 @@ fn check(config: &NodeConfig) -> Result<(), StartError> {
         );
     }
     Ok(())
+}
+
+fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>, StartError> {
+    vfs.lock_exclusive(&dir.join(LOCK_FILE))
+        .map_err(|error| match error.kind() {
+            std::io::ErrorKind::WouldBlock => StartError::DataDirInUse { dir: dir.to_owned() },
+            _ => io_error(dir.display(), error),
+        })
+}
+
+/// Checks that a node without data may start, before anything is written to its directory. A node with peers
+/// may always look for their cluster.
+fn check_bootstrap(config: &NodeConfig, vfs: &dyn Vfs) -> Result<BootstrapRecord, StartError> {
+    let record = BootstrapRecord::read(vfs, &config.settings);
+    // Later steps report a directory that cannot be read, or has only some of its files.
+    let has = |name: &str| vfs.exists(&config.data_dir.join(name)).unwrap_or(true);
+    if !has(IDENTITY_FILE) && !has("catalog") {
+        if let Some(refusal) = record.refusal().filter(|_| config.peers.is_none()) {
+            return Err(StartError::Bootstrap(refusal));
+        }
+        record.check_writable(vfs).map_err(StartError::Bootstrap)?;
+    }
+    Ok(record)
 }
 
 fn accept(identity: Identity, config: &NodeConfig) -> Result<Identity, StartError> {

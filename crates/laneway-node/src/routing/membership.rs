@@ -7,6 +7,7 @@ use laneway_raft::{Peers, node_number};
 
 use super::Router;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::bootstrap_record::refusal_of_peers;
 
 /// Why this node is a member of no group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +72,7 @@ impl Router {
                 Membership::Unknown | Membership::Member => None,
             };
         }
-        if let Some(refused) = self.refusals() {
+        if let Some(refused) = self.refusals().or_else(|| self.bootstrap_refusal()) {
             return Some(refused);
         }
         let mut why =
@@ -85,6 +86,12 @@ impl Router {
 
     /// The error of a request that came to a node without any part in the cluster: no wait will help.
     pub(crate) fn outsider_refusal(&self) -> Option<RequestError> {
+        let unavailable = |message| RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message);
+        if self.liveness.membership() == Membership::Unknown
+            && let Some(refusal) = self.bootstrap_refusal()
+        {
+            return Some(unavailable(refusal));
+        }
         let fenced_by = self.peers.as_ref().and_then(Peers::fenced_by);
         let reason = match self.liveness.membership() {
             _ if fenced_by.is_some() => lost_reason(fenced_by?),
@@ -95,12 +102,20 @@ impl Router {
                 .filter(|_| self.local.identity().cluster_id == 0)?,
             Membership::Member => return None,
         };
-        let message = format!("{reason}; send requests to the other nodes");
-        Some(RequestError::of(
-            ErrorClass::Unavailable,
-            ErrorCode::NoLeader,
-            message,
-        ))
+        Some(unavailable(format!("{reason}; send requests to the other nodes")))
+    }
+
+    /// Why no cluster is bootstrapped, if all nodes have responded without data and any of them forbids it.
+    pub(crate) fn bootstrap_refusal(&self) -> Option<String> {
+        let is_empty = |_: &&Peers| self.local.identity().cluster_id == 0;
+        let (peers, mut refusing) = (self.peers.as_ref().filter(is_empty)?, Vec::new());
+        for node in peers.nodes() {
+            let peer = peers.view(node)?.borrow().peer.clone();
+            let peer = peer.filter(|peer| peer.cluster_id == 0)?;
+            refusing.extend(peer.founded.then(|| node.to_string()));
+        }
+        let of_peers = || (!refusing.is_empty()).then(|| refusal_of_peers(&numbered(&refusing)));
+        self.local.bootstrap_record.refusal().or_else(of_peers)
     }
 
     /// Who does not let this node in, and why.

@@ -24,6 +24,9 @@ use crate::pacing::POLL;
 /// run.
 const LATE_SECONDS_MAX: u64 = 10;
 
+/// A schedule waits for a clock that was set back by less than this.
+const SET_BACK_SECONDS_MAX: u64 = 60;
+
 const MISSED_RUNS_MAX: usize = 1_000;
 
 /// Tasks sleep on the monotonic clock. They are woken when the wall clock has moved this far against it.
@@ -114,6 +117,30 @@ impl Schedules {
         ))
     }
 
+    /// Starts a schedule over from now. It takes a new id, because queues drop a run that is not later than
+    /// the last one with the same id.
+    async fn restart(&self, key: u128, stored: Stored, revision: u64) -> Result<(), RequestError> {
+        let (now, compared_us) = (self.now(), self.lanes.replicas.clock.compared_us());
+        // A step of this node's clock may yet be outvoted.
+        if compared_us.saturating_sub(now.0) > 1_000_000 {
+            return Ok(());
+        }
+        let restarted = Stored {
+            id: rand::random(),
+            created: stored.created.min(now),
+            updated: now,
+            since: now.0 / 1_000_000,
+            ..stored
+        };
+        if self.write(key, Some(restarted.encode().into()), revision).await? {
+            tracing::warn!(
+                schedule = restarted.name,
+                "the clock was set back: the schedule starts over"
+            );
+        }
+        Ok(())
+    }
+
     /// `None` if it must be read again.
     async fn load_progress(&self, stored: &Stored) -> Result<Option<Progress>, RequestError> {
         let mut progress = Some(self.read_progress(stored.id).await?);
@@ -133,13 +160,22 @@ impl Schedules {
     /// second share one read.
     async fn confirm(&self, second: u64) -> Result<(), RequestError> {
         let mut confirmed = self.confirmed.lock().await;
-        if *confirmed < second {
+        // A time that is still ahead was noted by a wrong clock.
+        if !(second..=self.now_seconds()).contains(&*confirmed) {
             let began = self.now_seconds();
             self.registry.sync(SCHEDULES).await?;
             *confirmed = began;
         }
         Ok(())
     }
+}
+
+/// Whether the schedule would skip runs because the clock was set back. One whose only run in that time has
+/// been sent waits instead, so that a nightly job does not run twice.
+fn is_ahead_of_clock(stored: &Stored, progress: &Progress, timing: &Timing, now: WallTime) -> bool {
+    let limit = now.0 / 1_000_000 + SET_BACK_SECONDS_MAX;
+    let is_skipped = |run| run <= progress.through && Some(run) != progress.last_run;
+    stored.since > limit || progress.through > limit && timing.next(limit).is_some_and(is_skipped)
 }
 
 /// One period in which this node leads the catalog.
@@ -150,6 +186,14 @@ pub(super) struct Leadership {
     began: Option<WallTime>,
     /// A run that was due before this second has been missed.
     serving_since: u64,
+}
+
+impl Leadership {
+    /// Whether the run at second `run` fell into an outage.
+    fn has_missed(self, run: u64, now: u64) -> bool {
+        // A start that is still ahead was noted by a wrong clock.
+        (run + 1..=now).contains(&self.serving_since) || now - run > LATE_SECONDS_MAX
+    }
 }
 
 /// Runs one schedule.
@@ -262,6 +306,9 @@ impl Driver {
         schedules.check_clock()?;
         let timing = Timing::new(&stored.definition, stored.since)?;
         let (from, now) = (progress.through.max(stored.since), schedules.now());
+        if is_ahead_of_clock(&stored, &progress, &timing, now) {
+            return schedules.restart(self.key, stored, revision).await.map(|()| POLL);
+        }
         let next = timing.next(from).unwrap_or(u64::MAX);
         if wall_time(next) > now {
             self.failures = 0;
@@ -271,7 +318,7 @@ impl Driver {
         }
         let now = now.0 / 1_000_000;
         schedules.confirm(now).await?;
-        let was_outage = next < self.leadership.serving_since || now - next > LATE_SECONDS_MAX;
+        let was_outage = self.leadership.has_missed(next, now);
         let count = match stored.definition.missed {
             Missed::Latest if was_outage => 1,
             Missed::None if was_outage => {

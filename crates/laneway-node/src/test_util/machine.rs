@@ -1,7 +1,7 @@
 //! A simulated disk and clock, on which a node needs no thread of its own.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use laneway_replica::clock::Clock;
 use laneway_replica::seams::{OpenWal, Seams, WalDriver};
@@ -56,6 +56,24 @@ impl Clock for TestClock {
 
     fn wall_us(&self) -> u64 {
         1_800_000_000_000_000 + self.monotonic_us()
+    }
+}
+
+/// One node's view of the cluster's [`TestClock`], with a time of day that can be wrong.
+#[derive(Debug)]
+pub(super) struct NodeClock {
+    pub(super) right: Arc<TestClock>,
+    pub(super) error_us: Arc<AtomicI64>,
+}
+
+impl Clock for NodeClock {
+    fn monotonic_us(&self) -> u64 {
+        self.right.monotonic_us()
+    }
+
+    fn wall_us(&self) -> u64 {
+        let error_us = self.error_us.load(Ordering::Relaxed);
+        self.right.wall_us().saturating_add_signed(error_us)
     }
 }
 

@@ -61,7 +61,7 @@ pub struct NodeIntroduction {
     pub raft_id: u64,
     /// Random at each start, to tell apart two processes that run on copies of one data directory.
     pub process: u64,
-    /// Whether its data directory holds the state of any group.
+    /// Whether it belongs to a cluster, or knows that its cluster was bootstrapped before.
     pub founded: bool,
     /// Whether it started empty after moving its own corrupt data aside.
     pub has_data_aside: bool,

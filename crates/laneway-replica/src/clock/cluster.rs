@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use laneway_core::time::WallTime;
 use parking_lot::Mutex;
 
-use super::{Clock, SETTLE_MAX_US, WARN_OFFSET_US};
+use super::{Clock, ClockOffset, SETTLE_MAX_US, WARN_OFFSET_US};
 
 /// Clocks this close count as equal, because a reading over the network is no more precise. In µs.
 const AGREE_WITHIN_US: i64 = 1_000_000;
@@ -30,6 +31,8 @@ pub struct ClusterClock {
     /// The median's offset from the monotonic clock while this node's wall clock is outvoted, else 0. An
     /// offset from the wall clock would briefly count twice when that clock is corrected.
     median_offset: AtomicI64,
+    /// The cluster time's offset from the monotonic clock when a peer last reported, or 0 if none has.
+    latest_offset: AtomicI64,
     /// The cluster time's offset from the monotonic clock when it first settled, so without later steps.
     first_offset: OnceLock<i64>,
     settled: AtomicBool,
@@ -47,6 +50,7 @@ impl ClusterClock {
             others: others.into(),
             offsets: Mutex::default(),
             median_offset: AtomicI64::new(0),
+            latest_offset: AtomicI64::new(0),
             first_offset: OnceLock::new(),
             settled: AtomicBool::new(others == 0),
             warned: AtomicBool::new(false),
@@ -70,6 +74,27 @@ impl ClusterClock {
     /// This node's uncorrected wall clock, which it reports to its peers.
     pub fn own_wall_us(&self) -> u64 {
         self.own.wall_us()
+    }
+
+    /// Like `wall_us`, but follows a step of this node's clock only once a peer's next report has shown that
+    /// the step is not outvoted.
+    pub fn compared_us(&self) -> u64 {
+        let offset = self.latest_offset.load(Ordering::Acquire);
+        if offset == 0 || self.others.load(Ordering::Relaxed) == 0 {
+            return self.wall_us();
+        }
+        let wall_us = self.own.monotonic_us().saturating_add_signed(offset);
+        wall_us.saturating_add(self.moved_us.load(Ordering::Relaxed))
+    }
+
+    /// How a leader's present wall time differs from this clock. A clock that is not settled may be wrong, so
+    /// it does not count as ahead.
+    pub fn offset_of(&self, wall: WallTime) -> ClockOffset {
+        let mut clock = WallTime(self.compared_us());
+        if !self.is_settled() {
+            clock = clock.min(wall);
+        }
+        ClockOffset { wall, clock }
     }
 
     /// Whether every peer has reported its clock.
@@ -114,6 +139,8 @@ impl ClusterClock {
             own.saturating_add(correction)
         };
         self.median_offset.store(median_offset, Ordering::Release);
+        self.latest_offset
+            .store(own.saturating_add(correction), Ordering::Release);
         self.settled.store(settled, Ordering::Release);
         // Until it is settled, it is unknown which of two differing clocks is wrong.
         if settled {

@@ -42,6 +42,7 @@ fn settings(cluster: &RawClusterFile, raw: &RawNodeFile) -> NodeSettings {
     settings.replicas = (cluster.replicas > 0).then_some(cluster.replicas);
     settings.attribute_prefix.clone_from(&cluster.attribute_prefix);
     settings.zone = (!raw.zone.is_empty()).then(|| raw.zone.clone());
+    settings.may_bootstrap = raw.bootstrap;
     settings.trust_local_keys = raw.trust_local_keys;
     settings.clock_jump_ms_max = raw.clock_jump_ms_max;
     settings.messages_in_flight_max = raw.limits.messages_in_flight_max;

@@ -14,7 +14,7 @@ use super::raw::{RawClusterFile, RawNodeFile, RawTracing};
 use super::sources::{Merged, Sources};
 use super::tls::TlsModes;
 use super::tyo::TyoSetup;
-use super::{ConfigError, convert, jwt, keys, peers, values};
+use super::{ConfigError, bootstrap, convert, jwt, keys, peers, values};
 use crate::logging;
 use crate::otlp;
 use crate::run::absolute;
@@ -96,6 +96,7 @@ impl Setup {
         let mut masters = master_keys(raw, &setup.node.data_dir, &checker)?.into_iter();
         settings.master_key = masters.next();
         settings.old_master_keys = masters.collect();
+        settings.bootstrap_files = bootstrap::files(&raw.bootstrap_file, &setup.node.data_dir, &checker)?;
         settings.defers_small_checkpoints = !sources.sets(&merged.node_text, "storage.checkpoint_ms_max");
         setup.archive = super::archive::settings(&raw.archive, &checker)?;
         settings.archive_hold_bytes_max = setup.archive.as_ref().map(|archive| archive.hold_bytes_max);

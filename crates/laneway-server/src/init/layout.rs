@@ -50,7 +50,8 @@ pub(super) fn cluster_file(name: &str, partitions: u16, members: &[Member]) -> S
 }
 
 impl Member {
-    pub(super) fn node_file(&self) -> String {
+    /// `id` tells the cluster's bootstrap files from those of other clusters in a shared directory.
+    pub(super) fn node_file(&self, id: &str) -> String {
         let Self { node, host, port } = self;
         let interface = match host {
             Host::Ipv4(address) if address.is_loopback() => host.to_string(),
@@ -66,6 +67,8 @@ node = {node}
 listen = "{interface}:{port}"
 peer_listen = "{interface}:{peer_port}"
 data_dir = "data"
+# Created at the first start. It keeps nodes without their volumes from forming a new, empty cluster.
+bootstrap_file = "bootstrapped-{id}-{node}"
 master_key_file = "master.key"
 encryption_key_file = "encryption.key"
 

@@ -25,6 +25,9 @@ pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
             .replace("$$", "$");
         let mut command = Command::new("/bin/sh");
         command.env_clear().env("PATH", "/usr/bin:/bin");
+        for (name, value) in values("Environment").filter_map(|pair| pair.split_once('=')) {
+            command.env(name, root.join(value.trim_start_matches('/')));
+        }
         command.arg("-c").arg(format!("exec {line}"));
         command
     };
@@ -41,6 +44,11 @@ pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
     )?;
     fs::rename(root.join("prod/node-1"), root.join("etc/laneway"))?;
 
+    // The unit cannot write to /etc. Nothing can be created below a file either, even by root.
+    let config = root.join("etc/laneway/node.toml");
+    let read_only = fs::read_to_string(&config)?.replace("\"bootstrapped-", "\"ca.crt/bootstrapped-");
+    fs::write(&config, read_only)?;
+
     // Twice, as after a restart.
     for line in values("ExecStartPre").chain(values("ExecStartPre")) {
         output(&mut command(line))?;
@@ -54,6 +62,10 @@ pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
     ensure!(
         state.join("identity").exists(),
         "the data is outside the state directory, where the unit cannot write"
+    );
+    ensure!(
+        fs::read_dir(root.join("var/lib/laneway-state/laneway"))?.count() == 1,
+        "the bootstrap is not recorded in the second state directory"
     );
     for line in values("ExecReload") {
         output(command(line).env("MAINPID", node.id().to_string()))?;

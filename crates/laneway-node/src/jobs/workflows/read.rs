@@ -186,7 +186,8 @@ impl AtLeader for ReadStep {
             let workflow = unpacked(tables, read.id, now.wall).cloned();
             (workflow, read.scan(tables, now))
         });
-        let (workflow, (jobs, next)) = found.await?;
+        let (workflow, (mut jobs, next)) = found.await?;
+        leader.show_waits_by_clock(jobs.iter_mut().collect()).await?;
         let numbers: Vec<u32> = jobs.iter().filter_map(number).collect();
         let jobs = leader.with_values(jobs, self.bytes_max, false).await?;
         let next = numbers.get(jobs.len()).copied().or(next);

@@ -13,9 +13,11 @@ use laneway_replica::partition::PartitionHandle;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::deliver_at;
 use super::held_back::{HeldBack, Needed, ROUND_MESSAGES_MAX};
 use crate::api::RequestError;
 use crate::background::Next;
+use crate::messages::header::Header;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
 use crate::messages::{Error, MessageId, Messages, Queue, QueueRef, WallTime};
@@ -47,6 +49,17 @@ pub(in crate::messages) async fn round(
         return Ok(Next::on_change(next));
     }
     let leader = Leader::new(&owner.replicas, partition)?;
+    let overdue = leader.advance_overdue(&owner.overdue).await;
+    let next = release_all(owner, &leader, Next::on_change(next)).await?;
+    Ok(match overdue {
+        Ok(Some(pause)) => next.or_after(pause),
+        Ok(None) => next,
+        Err(error) => next.or_after(ERROR_PAUSE).despite(Some(error)),
+    })
+}
+
+async fn release_all(owner: &Messages, leader: &Leader<'_>, on_change: Next) -> Result<Next, RequestError> {
+    let partition = leader.partition;
     let held = owner.held_back.lock().remove(&partition.id).unwrap_or_default();
     let due = leader.query(move |tables, now| {
         let wait_us = tables
@@ -58,7 +71,7 @@ pub(in crate::messages) async fn round(
     });
     let (mut queues, wait_us) = due.await?;
     if queues.is_empty() {
-        return Ok(Next::on_change(next).or_after(Duration::from_micros(wait_us).min(SLEEP_MAX)));
+        return Ok(on_change.or_after(Duration::from_micros(wait_us).min(SLEEP_MAX)));
     }
     let mut pauses = Vec::new();
     for queues in queues.chunks_mut(ROUND_QUEUES_MAX) {
@@ -103,7 +116,7 @@ impl Leader<'_> {
             *held = search;
             return Ok(pause);
         };
-        self.replicas.check_disk()?;
+        self.replicas.check_disk_reserve(0)?;
         let positions = due.iter().map(|(_, at, _)| *at).collect();
         let stored = self.read(positions, MOVE_BYTES_MAX).await?;
         if stored.iter().all(Option::is_none) {
@@ -115,16 +128,26 @@ impl Leader<'_> {
         let (time, at, _) = due[stored.len() - 1];
         search.advance(needed, (time, at), applied);
         let (mut copies, mut blob) = (Vec::new(), Vec::new());
-        for ((_, from, is_woken), stored) in due.into_iter().zip(stored) {
-            let Some(stored) = stored else { continue };
-            let priority = stored.header().priority;
-            if needed.includes(priority, is_woken) {
+        let (offset, batch) = (self.clock_offset().await?, due.into_iter().zip(stored));
+        let mut batch = Vec::from_iter(batch.filter_map(|(due, stored)| Some((due, stored?))));
+        if !offset.is_negligible() {
+            // Rescheduling has rounded their times and changed their positions.
+            batch.sort_by_cached_key(|(_, stored)| stored.header().deliver_at.map(|at| (at, stored.sent())));
+        }
+        for ((_, from, is_woken), stored) in batch {
+            let Header {
+                priority, deliver_at, ..
+            } = stored.header();
+            if let Some(time) = deliver_at.filter(|time| offset.is_future(*time)) {
+                copies.push(deliver_at::reschedule(from, stored, time, offset, &mut blob));
+            } else if needed.includes(priority, is_woken) {
                 let group = lane_group(priority, stored.envelope.group_id.as_deref().unwrap_or_default());
                 copies.push(requeue(from, stored, RequeueTo::Ready(group), &mut blob));
             }
         }
         // The search cannot advance beyond the time of the last entry, so it may need an empty one.
         if !copies.is_empty() || latest > applied {
+            self.replicas.check_disk_reserve(blob.len())?;
             let command = MessageCommand::on(queue, Operation::Control(ControlOp::Requeue(copies)));
             self.propose(command, blob.into()).await?;
         }
@@ -226,9 +249,20 @@ impl AtLeader for ChangeMessage {
             }
             return Ok(MessageReply::Changed(vec![Err(Unchanged::Gone)]));
         };
+        let (offset, time) = (leader.clock_offset().await?, deliver_at::to_store(replicas, due));
         let mut blob = Vec::new();
-        let copies = vec![requeue(position, stored, RequeueTo::Later(due), &mut blob)];
-        let command = MessageCommand::on(queue, Operation::Control(ControlOp::Requeue(copies)));
-        leader.propose(command, blob.into()).await
+        let copy = match time {
+            Some(time) => deliver_at::reschedule(position, stored, time, offset, &mut blob),
+            None => requeue(position, stored, RequeueTo::Later(due), &mut blob),
+        };
+        let command = MessageCommand::on(queue, Operation::Control(ControlOp::Requeue(vec![copy])));
+        let mut reply = leader.propose(command, blob.into()).await?;
+        if let MessageReply::Changed(results) = &mut reply
+            && let [Ok(due)] = &mut results[..]
+            && !offset.is_negligible()
+        {
+            *due = time.map_or_else(|| offset.to_clock(*due), |time| time.max(offset.clock));
+        }
+        Ok(reply)
     }
 }

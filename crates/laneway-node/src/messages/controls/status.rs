@@ -393,11 +393,16 @@ impl AtLeader for ExplainControls {
         let (leader, Self(queue, positions)) = (Leader::new(replicas, replicas.own_partition(group)?)?, self);
         let found = leader.query(move |tables, now| {
             let describe = |at| Some((at, ControlView::of(tables, now, queue, at)?));
-            (
-                ControlCounts::of(tables, now, queue),
-                positions.into_iter().filter_map(describe).collect(),
-            )
+            let views = Vec::from_iter(positions.into_iter().filter_map(describe));
+            (ControlCounts::of(tables, now, queue), views)
         });
-        found.await
+        let ((counts, mut views), offset) = (found.await?, leader.clock_offset().await?);
+        for (position, view) in &mut views {
+            view.expires = view.expires.map(|time| offset.to_clock(time));
+            if let Some(due) = &mut view.due {
+                *due = leader.due_by_clock(*position, *due, offset).await?;
+            }
+        }
+        Ok((counts, views))
     }
 }

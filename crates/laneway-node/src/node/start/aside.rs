@@ -75,6 +75,7 @@ pub(in crate::node) fn is_damage(error: &StartError) -> bool {
         | StartError::OtherNode { .. }
         | StartError::PartitionsDiffer { .. }
         | StartError::Option { .. }
+        | StartError::Bootstrap(_)
         | StartError::Clock
         | StartError::PeerBelowFloor(_)
         | StartError::PeerPort { .. }

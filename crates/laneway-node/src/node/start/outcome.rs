@@ -62,6 +62,9 @@ pub enum StartError {
     /// A peer runs at a feature level that this release no longer has.
     #[error(transparent)]
     PeerBelowFloor(#[from] PeerBelowFloor),
+    /// The node has no data, and may not bootstrap a cluster or could not record that.
+    #[error("{0}")]
+    Bootstrap(String),
     /// The clock is of no use for time stamps.
     #[error("the machine's clock shows a time before 1970: set it, then start again")]
     Clock,

@@ -31,6 +31,17 @@ pub(crate) struct RawNodeFile {
     ///
     /// Unit: path. Default: `"laneway-data"`.
     pub data_dir: String,
+    /// Whether a new cluster may be bootstrapped when no node has data. Turn it off after the first start, so
+    /// that nodes without their volumes take no messages. `bootstrap_file` does that by itself.
+    ///
+    /// Unit: boolean. Default: `true`.
+    pub bootstrap: bool,
+    /// A file outside `data_dir` that the node creates once it belongs to a cluster. While any node has its
+    /// file, no new cluster is bootstrapped. If the directory is read-only, the file goes to `laneway/` in
+    /// `XDG_STATE_HOME` or `~/.local/state`, so give each cluster its own name. Empty records nothing.
+    ///
+    /// Unit: path. Default: `""`.
+    pub bootstrap_file: String,
     /// Keys for encrypted queues, one per line, 64 hexadecimal digits each. All keys decrypt.
     /// The first key that every node has encrypts.
     /// Every node needs the same keys. Empty uses the comma-separated keys in `LANEWAY_ENCRYPTION_KEYS`.
@@ -98,6 +109,8 @@ impl Default for RawNodeFile {
             listen: LISTEN_DEFAULT.to_owned(),
             peer_listen: String::new(),
             data_dir: DATA_DIR_DEFAULT.to_owned(),
+            bootstrap: true,
+            bootstrap_file: String::new(),
             encryption_key_file: String::new(),
             log_level: String::new(),
             zone: String::new(),
@@ -167,7 +180,7 @@ pub(crate) struct RawLimitSettings {
     ///
     /// Unit: bytes per partition, from 0. Default: `4294967296`.
     pub dedup_bytes_max: u64,
-    /// Free disk space below which pushes get 507. Pops, acks and deletes still work.
+    /// Free disk space below which pushes get 507. Consumers can still finish their work, and store results.
     ///
     /// Unit: bytes, from 0. Default: `536870912`.
     pub disk_free_bytes_min: u64,
