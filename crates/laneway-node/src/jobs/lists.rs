@@ -4,6 +4,7 @@ pub(crate) mod append;
 pub(crate) mod cursor;
 pub(crate) mod follow;
 pub(crate) mod memos;
+pub(crate) mod packed;
 pub(crate) mod read;
 
 use bytes::Bytes;
@@ -28,6 +29,9 @@ pub enum Entry {
         output: Vec<Span>,
     },
 }
+
+/// An encoded and perhaps encrypted [`Entry`], with the time and the run that stored it.
+type StoredEntry = (WallTime, Run, Bytes);
 
 /// One delivery of a job. Later ones are greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -129,7 +129,8 @@ impl MessageModel {
             }
             MessageCommand::DeleteRecords(command) => self.delete_records(&command),
             MessageCommand::StoreLegacyPacks(_) => self.pack_jobs(false),
-            MessageCommand::StorePacks(_) => {
+            MessageCommand::StorePacks(packs) => {
+                self.pack_lists(&packs);
                 self.pack_workflows();
                 self.pack_jobs(true);
             }

@@ -268,6 +268,8 @@ fn output_and_memos_match_the_model() {
         "append Err(OutputMissing)",
         "append Err(Receipt(Expired))",
         "append Err(Receipt(Superseded))",
+        "job on disk with its lists",
+        "job on disk, after its memos were forgotten",
         "job on disk, deleted with its lists",
     ];
     run(Scope::Lists, &wanted);

@@ -1,7 +1,7 @@
 //! The stored forms of record packs: their commands, their row and their frame.
 
 use laneway_core::command::{Block, Command, Entry};
-use laneway_core::ids::{Offset, QueueId, Slot};
+use laneway_core::ids::{LaneId, Offset, QueueId, Slot};
 use laneway_core::messages::jobs::*;
 use laneway_core::messages::workflows::*;
 use laneway_core::messages::{MessageCommand, MessageKey, MessageRow};
@@ -31,6 +31,7 @@ fn entries(labels: &[[u8; 4]]) -> [PackEntry<'_>; 2] {
         expires: WallTime(30),
         labels,
         body: b"body",
+        lists: &[],
     })
 }
 
@@ -48,6 +49,28 @@ fn frame_of_a_record_pack_is_golden() {
     for cut in [0, 3, 5, 60, stored.len() - 1] {
         assert_eq!(PackFrame::new(stored[..cut].to_vec().into()), Err(MalformedPack));
     }
+}
+
+#[test]
+fn entry_and_source_of_packed_lists_are_golden() {
+    let (labels, mut writer) = (labels(), PackWriter::default());
+    let mut entries = entries(&labels);
+    entries[1].lists = b"lists";
+    entries.iter().for_each(|entry| writer.push(entry));
+    let stored = golden("packed-lists-frame-1.bin", &writer.finish().0);
+    let frame = PackFrame::new(stored.clone().into()).unwrap();
+    assert!(frame.entries().eq(entries));
+    for cut in stored.len() - 9..stored.len() {
+        assert_eq!(PackFrame::new(stored[..cut].to_vec().into()), Err(MalformedPack));
+    }
+
+    let source = PackSource::Lists {
+        job: JobId(7),
+        base: LaneId(8),
+        memos: 9,
+    };
+    let stored = golden("packed-lists-source-1.bin", &encode(&source));
+    assert_eq!(decode(&stored).ok(), Some(source));
 }
 
 #[test]

@@ -3,8 +3,9 @@
 //!
 //! ```text
 //! frame  "recs" ‖ entries
-//! entry  u8 kind, plus 128 for a chosen id ‖ u8 labels ‖ u128 id ‖ u64 time ‖ u64 sent ‖ u64 expires
-//!        ‖ u32 length of the body ‖ 4 bytes for each label ‖ body
+//! entry  u8 kind, plus 128 for a chosen id and 64 for lists ‖ u8 labels ‖ u128 id ‖ u64 time ‖ u64 sent
+//!        ‖ u64 expires ‖ u32 length of the body ‖ 4 bytes for each label ‖ body ‖ lists, if it has any
+//! lists  u32 length ‖ the job's output and memos
 //! ```
 //!
 //! Integers are little-endian.
@@ -22,6 +23,7 @@ const MARK: &[u8] = b"recs";
 
 const HEADER_BYTES: usize = 46;
 const CHOSEN: u8 = 128;
+const HAS_LISTS: u8 = 64;
 
 /// The hash of something that a listing selects by. Two texts may share one, so a reader checks the body too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +90,9 @@ pub struct PackEntry<'a> {
     pub expires: WallTime,
     pub labels: &'a [[u8; 4]],
     pub body: &'a [u8],
+    /// The job's output and memos. Empty if it has none, or if they have kept their row. Needs feature level
+    /// 10.
+    pub lists: &'a [u8],
 }
 
 impl<'a> PackEntry<'a> {
@@ -115,6 +120,7 @@ impl<'a> PackEntry<'a> {
             expires: time.plus_seconds(record.keep_seconds.into()),
             labels,
             body,
+            lists: &[],
         }
     }
 
@@ -131,7 +137,7 @@ impl<'a> PackEntry<'a> {
         let mut header = rest.split_off(..HEADER_BYTES)?;
         let (kind, labels) = (header.get_u8(), usize::from(header.get_u8()));
         Some(Self {
-            kind: EntryKind::of(kind & !CHOSEN)?,
+            kind: EntryKind::of(kind & !(CHOSEN | HAS_LISTS))?,
             is_chosen: kind & CHOSEN != 0,
             id: header.get_u128_le(),
             time: WallTime(header.get_u64_le()),
@@ -139,6 +145,12 @@ impl<'a> PackEntry<'a> {
             expires: WallTime(header.get_u64_le()),
             labels: rest.split_off(..4 * labels)?.as_chunks().0,
             body: rest.split_off(..header.get_u32_le() as usize)?,
+            lists: if kind & HAS_LISTS == 0 {
+                &[]
+            } else {
+                let length = rest.try_get_u32_le().ok()?;
+                rest.split_off(..length as usize)?
+            },
         })
     }
 }
@@ -193,15 +205,22 @@ impl Default for PackWriter {
 impl PackWriter {
     pub fn push(&mut self, entry: &PackEntry<'_>) {
         let Self { frame, summary, .. } = self;
-        frame.put_u8(entry.kind as u8 | if entry.is_chosen { CHOSEN } else { 0 });
+        let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a record is far below 4 GiB");
+        let chosen = if entry.is_chosen { CHOSEN } else { 0 };
+        let has_lists = if entry.lists.is_empty() { 0 } else { HAS_LISTS };
+        frame.put_u8(entry.kind as u8 | chosen | has_lists);
         frame.put_u8(u8::try_from(entry.labels.len()).expect("an entry has few labels"));
         frame.put_u128_le(entry.id);
         frame.put_u64_le(entry.time.0);
         frame.put_u64_le(entry.sent.0);
         frame.put_u64_le(entry.expires.0);
-        frame.put_u32_le(u32::try_from(entry.body.len()).expect("a record is far below 4 GiB"));
+        frame.put_u32_le(length(entry.body));
         frame.put_slice(entry.labels.as_flattened());
         frame.put_slice(entry.body);
+        if !entry.lists.is_empty() {
+            frame.put_u32_le(length(entry.lists));
+            frame.put_slice(entry.lists);
+        }
         summary.count = summary.count.checked_add(1).expect("a pack has few entries");
         summary.oldest = summary.oldest.min(entry.time);
         summary.newest = summary.newest.max(entry.time);

@@ -1,9 +1,27 @@
 //! Which finished records move to a record pack, and how soon.
 
-use super::{JobEnd, JobRecord};
+use super::{JobEnd, JobId, JobLists, JobRecord, PackSource};
 
 /// A job with a larger result keeps its row, because a listing reads whole packs.
 const PACKED_RESULT_BYTES_MAX: u32 = 80 << 10;
+
+/// Larger lists keep their row and lanes. A pack would hold too few of them to save memory.
+const PACKED_LISTS_BYTES_MAX: u64 = 64 << 10;
+
+impl JobLists {
+    /// About what they add to their job's entry, or `None` if they are too large for a pack.
+    pub fn packed_bytes(&self) -> Option<u64> {
+        Some(self.output.bytes + self.memos.bytes).filter(|bytes| *bytes <= PACKED_LISTS_BYTES_MAX)
+    }
+
+    pub fn pack_source(&self, job: JobId) -> PackSource {
+        PackSource::Lists {
+            job,
+            base: self.base,
+            memos: self.memos.length,
+        }
+    }
+}
 
 impl JobRecord {
     /// Whether it may move to a pack. A dead letter may be replayed, and the jobs of a workflow move only

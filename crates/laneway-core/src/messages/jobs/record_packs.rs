@@ -10,9 +10,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobKey, PackEntry, PackFilter, PackFrame};
+use super::{JobId, JobKey, PackEntry, PackFilter, PackFrame};
 use crate::command::Block;
-use crate::ids::{Offset, QueueId, Slot};
+use crate::ids::{LaneId, Offset, QueueId, Slot};
 use crate::messages::workflows::WorkflowPart;
 use crate::time::WallTime;
 
@@ -132,6 +132,13 @@ pub enum PackSource {
         remaining: u16,
     },
     Workflow(WorkflowPart),
+    /// The output and memos of a job that another source adds. Needs feature level 10.
+    Lists {
+        job: JobId,
+        base: LaneId,
+        /// Their number. Once a job has ended, the only change to its lists is that these are forgotten.
+        memos: u32,
+    },
 }
 
 /// What the leader is to put into one pack.

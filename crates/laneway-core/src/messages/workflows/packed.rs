@@ -73,6 +73,7 @@ impl<'a> PackEntry<'a> {
             expires: workflow.deadline(),
             labels,
             body,
+            lists: &[],
         }
     }
 
@@ -92,6 +93,7 @@ impl<'a> PackEntry<'a> {
             expires,
             labels,
             body: &[],
+            lists: &[],
         }
     }
 

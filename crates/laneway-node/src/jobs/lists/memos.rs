@@ -5,7 +5,9 @@ use futures_util::future::try_join_all;
 use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::jobs::{JobId, JobView, ListKind};
 use laneway_core::messages::{MessageReply, Operation};
+use laneway_raft::FeatureLevel;
 
+use super::packed::ForgetPackedMemos;
 use super::read::{ReadList, Whose};
 use super::{Entry, Span};
 use crate::api::{ErrorClass, RequestError};
@@ -63,6 +65,11 @@ impl Jobs {
                 return Err(failed(Error::new(ErrorCode::QueueNotFound, text)));
             };
             if self.forget_in(&queue, job.id).await? {
+                // After that command, no pack can take the memos that it did not have already.
+                if self.router.has_level(FeatureLevel::RELEASE_0_10).await? {
+                    let forget = ForgetPackedMemos(job.record.queue, job.id);
+                    self.router.at_slot(job.id.slot(), forget).await?;
+                }
                 return Ok(());
             }
             Err(RequestError {

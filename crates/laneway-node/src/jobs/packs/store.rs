@@ -5,17 +5,20 @@ use std::collections::BTreeSet;
 use laneway_core::ids::Offset;
 use laneway_core::messages::MessageCommand;
 use laneway_core::messages::jobs::{
-    JobId, JobView, NewRecordPack, PackEntry, PackId, PackPlan, PackPolicy, PackSource, PackView, PackWriter,
+    JobId, JobLists, JobView, NewRecordPack, PackEntry, PackId, PackPlan, PackPolicy, PackSource, PackView,
+    PackWriter,
 };
 use laneway_core::messages::workflows::PartRecords;
 use laneway_core::partition::MessageTables;
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 
 use crate::api::{ErrorCode, RequestError};
 use crate::messages::leader::Leader;
 use crate::messages::payloads::write_block;
 use crate::messages::records::read::{FullJob, JobStatus};
+use crate::routing::features::known_level;
 
 /// A command ends with the pack that reaches this size.
 const COMMAND_BYTES_MAX: u64 = 512 << 10;
@@ -28,11 +31,13 @@ struct Sources {
     packed: Vec<(JobId, Offset)>,
     packs: Vec<PackView>,
     workflows: Vec<PartRecords>,
+    /// The lists that move with the records and the workflows' jobs.
+    lists: Vec<(JobId, JobLists)>,
 }
 
 impl Sources {
     /// `None` if one is gone. The machine refuses the pack if one has changed otherwise.
-    fn of(plan: &PackPlan, tables: &MessageTables, now: WallTime) -> Option<Self> {
+    fn of(plan: &PackPlan, tables: &MessageTables, now: WallTime, takes_lists: bool) -> Option<Self> {
         let (mut all, slot) = (Self::default(), plan.slot);
         for source in &plan.sources {
             match *source {
@@ -48,7 +53,16 @@ impl Sources {
                     all.packs.push(tables.pack_view(PackId { slot, frame }, now)?)
                 }
                 PackSource::Workflow(part) => all.workflows.push(tables.part_records(part, now)?),
+                // The leader adds these once it has read them.
+                PackSource::Lists { .. } => {}
             }
+        }
+        if takes_lists {
+            let members = all.workflows.iter().flat_map(|part| &part.jobs);
+            all.lists = Vec::from_iter(all.records.iter().chain(members).filter_map(|job| {
+                let lists = tables.job_lists(job.id)?;
+                lists.packed_bytes().map(|_| (job.id, lists.clone()))
+            }));
         }
         Some(all)
     }
@@ -60,8 +74,9 @@ impl Leader<'_> {
             Some(faults) if faults.packs_lanes_eagerly() => PackPolicy::SMALLEST,
             _ => self.fullness().pack_policy(),
         };
+        let takes_lists = known_level(self.replicas)? >= FeatureLevel::RELEASE_0_10;
         let due = self.query(move |tables, now| tables.record_packs_due(now.wall, policy));
-        let mut due = due.await?.into_iter().peekable();
+        let mut due = self.without_damaged(due.await?).await?.into_iter().peekable();
         // One frame that cannot be read must not keep the other records in memory.
         let mut failure = None;
         let mut note = |error: RequestError| {
@@ -70,14 +85,14 @@ impl Leader<'_> {
                 failure = Some(error);
             }
         };
-        while due.peek().is_some() && self.replicas.check_disk().is_ok() {
+        while due.peek().is_some() && self.may_move_to_disk(COMMAND_BYTES_MAX as usize) {
             let (mut plans, mut bytes) = (Vec::new(), 0);
             while let Some((plan, size)) = due.next_if(|_| bytes < COMMAND_BYTES_MAX) {
                 plans.push(plan);
                 bytes += size;
             }
             let found = self.query(move |tables, now| {
-                let with_sources = |plan| Some((Sources::of(&plan, tables, now.wall)?, plan));
+                let with_sources = |plan| Some((Sources::of(&plan, tables, now.wall, takes_lists)?, plan));
                 Vec::from_iter(plans.into_iter().filter_map(with_sources))
             });
             let (mut packs, mut blob) = (Vec::new(), Vec::new());
@@ -90,7 +105,7 @@ impl Leader<'_> {
                         PackWriter::default()
                     }
                 };
-                match self.add_jobs(writer, sources).await {
+                match self.add_jobs(writer, sources, &mut plan).await {
                     Ok(_) if plan.sources.is_empty() => {}
                     Ok(writer) => packs.push(seal(plan, writer, &mut blob)),
                     Err(error) => note(error),
@@ -119,7 +134,47 @@ impl Leader<'_> {
         copy.await
     }
 
-    async fn add_jobs(&self, mut writer: PackWriter, sources: Sources) -> Result<PackWriter, RequestError> {
+    /// Proposes a copy of a pack in which one entry has other lists. Nothing happens if the pack has changed.
+    pub(crate) async fn replace_lists(
+        &self,
+        id: PackId,
+        index: u16,
+        lists: Vec<u8>,
+    ) -> Result<(), RequestError> {
+        let found = self.query(move |tables, now| {
+            let pack = tables.record_pack(id)?;
+            let (frame, remaining) = (id.frame, pack.remaining());
+            let plan = PackPlan {
+                slot: id.slot,
+                project: pack.project.clone(),
+                keep_seconds: pack.keep_seconds,
+                sources: vec![PackSource::Pack { frame, remaining }],
+            };
+            Some((plan, tables.pack_view(id, now.wall)?))
+        });
+        let Some((plan, view)) = found.await? else {
+            return Ok(());
+        };
+        let copy = self.with_packs(move |read| {
+            let (frame, mut writer) = (read(id)?, PackWriter::default());
+            for (at, entry) in view.entries(&frame) {
+                let lists = if at == index { &lists } else { entry.lists };
+                writer.push(&PackEntry { lists, ..entry });
+            }
+            Ok(writer)
+        });
+        let mut blob = Vec::new();
+        let command = MessageCommand::StorePacks(vec![seal(plan, copy.await?, &mut blob)]);
+        self.propose(command, blob.into()).await.map(drop)
+    }
+
+    /// Also adds the sources of their lists to the plan.
+    async fn add_jobs(
+        &self,
+        mut writer: PackWriter,
+        sources: Sources,
+        plan: &mut PackPlan,
+    ) -> Result<PackWriter, RequestError> {
         let Sources { records, packed, .. } = sources;
         let wanted: BTreeSet<JobId> = packed.iter().map(|(id, _)| *id).collect();
         let unpacked = self.unpack(packed, |all| all).await?;
@@ -128,19 +183,22 @@ impl Leader<'_> {
         }
         let records = self.with_attempts(records).await?;
         let records = self.with_values(records, u64::MAX, true).await?;
-        let mut labels = Vec::new();
+        let (lists, mut labels) = (self.lists_to_pack(sources.lists).await?, Vec::new());
         for status in unpacked.into_values().chain(records) {
-            push_job(&mut writer, status, &mut labels);
+            let lists = lists.of_job(status.job.id);
+            push_job(&mut writer, status, lists, &mut labels);
         }
-        self.write_workflows(sources.workflows, &mut writer).await?;
+        self.write_workflows(sources.workflows, &lists, &mut writer)
+            .await?;
+        plan.sources.extend(lists.sources());
         Ok(writer)
     }
 }
 
-pub(crate) fn push_job(writer: &mut PackWriter, status: JobStatus, labels: &mut Vec<[u8; 4]>) {
+pub(crate) fn push_job(writer: &mut PackWriter, status: JobStatus, lists: &[u8], labels: &mut Vec<[u8; 4]>) {
     let entry = PackEntry::of_job(status.job.id, &status.job.record, &[], labels);
     let body = &codec::encode(&FullJob::from(status));
-    writer.push(&PackEntry { body, ..entry });
+    writer.push(&PackEntry { body, lists, ..entry });
 }
 
 fn seal(plan: PackPlan, writer: PackWriter, blob: &mut Vec<u8>) -> NewRecordPack {

@@ -10,6 +10,7 @@ use laneway_storage::codec;
 
 use super::read::SCAN_MAX;
 use crate::api::RequestError;
+use crate::jobs::lists::packed::ListsToPack;
 use crate::messages::leader::Leader;
 use crate::messages::records::packs::decode_job;
 use crate::messages::records::read::{FullJob, JobStatus};
@@ -81,6 +82,7 @@ impl Leader<'_> {
     pub(crate) async fn write_workflows(
         &self,
         parts: Vec<PartRecords>,
+        lists: &ListsToPack,
         writer: &mut PackWriter,
     ) -> Result<(), RequestError> {
         let (mut jobs, mut expiries, mut labels) = (Vec::new(), Vec::new(), Vec::new());
@@ -100,8 +102,9 @@ impl Leader<'_> {
         let jobs = self.with_values(jobs, u64::MAX, true);
         for (status, expires) in jobs.await?.into_iter().zip(expiries) {
             let entry = PackEntry::of_member(status.job.id, &status.job.record, expires, &mut labels);
+            let lists = lists.of_job(status.job.id);
             let body = &codec::encode(&FullJob::from(status));
-            writer.push(&PackEntry { body, ..entry });
+            writer.push(&PackEntry { body, lists, ..entry });
         }
         Ok(())
     }
@@ -128,7 +131,7 @@ impl Leader<'_> {
             let packed = (entry.kind == EntryKind::Workflow).then(|| decode_workflow(entry));
             Ok(packed.transpose()?.map(|it| it.workflow))
         };
-        self.with_packs(move |read| scan.list(read, decode)).await
+        self.with_intact_packs(move |read| scan.list(read, decode)).await
     }
 
     /// Adds the step's packed jobs. `blocks` are those in which it has any.

@@ -107,7 +107,7 @@ mod tests {
         assert!(packed_values(&stored[..].into()).eq(["r", "a"]));
 
         let mut writer = PackWriter::default();
-        push_job(&mut writer, status.clone(), &mut Vec::new());
+        push_job(&mut writer, status.clone(), &[], &mut Vec::new());
         let payload = Bytes::from(writer.finish().0);
         let frame = PackFrame::new(payload.clone()).unwrap();
         let entry = frame.entries().next().unwrap();

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::blocking;
 use crate::backup::OfflineError;
 use crate::encryption::key_id_of;
+use crate::jobs::lists::packed::packed_entries;
 use crate::messages::records::packs::packed_values;
 use crate::messages::sealed_part;
 use crate::node::close_wal;
@@ -271,5 +272,6 @@ pub(super) fn add_key_of(payload: &Bytes, keys: &mut BTreeSet<u32>) {
     // A job's result or progress has no envelope, and its prefix would pass for a key id.
     let key = key_id_of(sealed_part(payload).unwrap_or(payload)).or_else(in_body);
     keys.extend(key.filter(|_| keys.len() < KEYS_MAX));
-    packed_values(payload).for_each(|value| add_key_of(&value, keys));
+    let packed = packed_values(payload).chain(packed_entries(payload));
+    packed.for_each(|value| add_key_of(&value, keys));
 }

@@ -1,4 +1,5 @@
-//! A job's output and memos. The model keeps them in the record, so they last exactly as long.
+//! A job's output and memos. The model keeps them in the record, so they last exactly as long, unless they
+//! move to its pack.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset, Slot};
 use laneway_core::messages::controls::Unchanged;
 use laneway_core::messages::jobs::{
-    Append, AppendError, JobId, JobLists, ListKind, MEMOS_MAX, OUTPUT_BYTES_MAX,
+    Append, AppendError, JobId, JobLists, ListKind, MEMOS_MAX, NewRecordPack, OUTPUT_BYTES_MAX, PackSource,
 };
 use laneway_core::messages::{MessageReply, Queue};
 use laneway_core::partition::PartitionMachine;
@@ -47,6 +48,21 @@ impl MessageModel {
             _ => list.push((append.count, append.block)),
         }
         Ok(())
+    }
+
+    /// Lists that a pack names leave their lanes if their job moves to it, and they must be unchanged.
+    pub(super) fn pack_lists(&mut self, packs: &[NewRecordPack]) {
+        for source in packs.iter().flat_map(|pack| &pack.plan.sources) {
+            if let PackSource::Lists { job, memos, .. } = *source
+                && self.choices.packed.contains(&job)
+            {
+                let lists = std::mem::take(&mut self.record_mut(job).lists);
+                if length(&lists[ListKind::Memos as usize]) != memos {
+                    self.objections
+                        .push(format!("job {job} was packed with forgotten memos"));
+                }
+            }
+        }
     }
 
     pub(super) fn forget_memos(&mut self, id: JobId) -> MessageReply {

@@ -34,7 +34,11 @@ impl Generator {
         for (mut plan, _) in due {
             let parts = self.shorten_parts(&mut plan);
             let source = plan.sources.last().copied();
+            let with_lists = self.add_lists(&mut plan);
+            let is_outdated = self.forget_planned_memos(&plan)?;
             let is_stored = self.pair.store_pack(plan)?;
+            cases.extend((is_stored && with_lists).then_some(" with its lists"));
+            cases.extend(is_outdated.then_some(", after its memos were forgotten"));
             of_workflows.extend(parts.into_iter().filter(|_| is_stored));
             cases.push(match (is_stored, source) {
                 (false, _) => ", refused",
@@ -50,6 +54,41 @@ impl Generator {
             .map(|case| format!("job on disk{case}"))
             .chain(of_workflows.into_iter().map(|case| format!("workflow {case}")))
             .collect())
+    }
+
+    /// Adds the lists that fit, except where it plays a leader below feature level 10. Returns whether any do.
+    fn add_lists(&mut self, plan: &mut PackPlan) -> bool {
+        let (tables, now) = (self.pair.machine.messages(), self.pair.machine.stamps().wall);
+        let jobs = plan.sources.iter().flat_map(|source| match *source {
+            PackSource::Record((_, id)) => vec![id],
+            PackSource::Workflow(part) => {
+                let jobs = tables.part_records(part, now).into_iter().flat_map(|it| it.jobs);
+                jobs.map(|job| job.id).collect()
+            }
+            _ => Vec::new(),
+        });
+        let mut sources = Vec::from_iter(jobs.filter_map(|id| {
+            let lists = tables.job_lists(id)?;
+            lists.packed_bytes().map(|_| lists.pack_source(id))
+        }));
+        if sources.is_empty() || self.rng.random_ratio(1, 3) {
+            return false;
+        }
+        sources.sort_unstable();
+        plan.sources.extend(sources);
+        true
+    }
+
+    /// Sometimes forgets memos that the leader has read for its pack.
+    fn forget_planned_memos(&mut self, plan: &PackPlan) -> Result<bool, String> {
+        match plan.sources.last() {
+            Some(&PackSource::Lists { job, memos: 1.., .. }) if self.rng.random() => {
+                let forget = Operation::Control(ControlOp::ForgetMemos(job));
+                self.pair.apply(&MessageCommand::on(self.queues[1], forget))?;
+                Ok(true)
+            }
+            _ => Ok(false),
+        }
     }
 
     fn any_packed_job(&mut self) -> Option<PackedEntries> {

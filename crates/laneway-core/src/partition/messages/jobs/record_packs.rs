@@ -143,6 +143,11 @@ impl Engine<'_> {
                 fits.then_some((pack.queue, remaining.into()))
             }
             PackSource::Workflow(part) => self.tables.part_weight(part, plan, self.now.wall),
+            PackSource::Lists { job, .. } => {
+                let lists = self.tables.job_lists(job)?;
+                let fits = job.slot() == plan.slot && lists.pack_source(job) == source;
+                fits.then_some((lists.queue, 0))
+            }
         }
     }
 
@@ -152,6 +157,15 @@ impl Engine<'_> {
             PackSource::LegacyPack { number, .. } => self.remove_legacy_pack(number),
             PackSource::Pack { frame, .. } => self.remove_record_pack(PackId { slot, frame }),
             PackSource::Workflow(part) => self.remove_part(part),
+            // These come last, so the record has left memory.
+            PackSource::Lists { job, .. } => self.remove_lists_of_packed(job),
+        }
+    }
+
+    /// Leaves those of a job that is in memory.
+    fn remove_lists_of_packed(&mut self, id: JobId) {
+        if self.tables.job_lists(id).is_some_and(|it| it.expires.is_some()) {
+            self.remove_lists(id);
         }
     }
 
@@ -174,13 +188,7 @@ impl Engine<'_> {
         for (_, job) in entries.iter().filter(|(index, _)| pack.delete(*index)) {
             count += 1;
             // The entry may have expired since the leader read it, and a later job may have its id.
-            if self
-                .tables
-                .job_lists(JobId(*job))
-                .is_some_and(|it| it.expires.is_some())
-            {
-                self.remove_lists(JobId(*job));
-            }
+            self.remove_lists_of_packed(JobId(*job));
         }
         if pack.remaining() == 0 {
             self.remove_record_pack(*id);

@@ -81,9 +81,13 @@ impl MessageTables {
         })
     }
 
-    /// The jobs that are in memory, by step and number.
+    /// By step and number.
+    pub(crate) fn members_in_memory(&self, id: WorkflowId) -> impl Iterator<Item = JobId> {
+        self.index.steps.members_of(id)
+    }
+
     pub(crate) fn member_records(&self, id: WorkflowId) -> impl Iterator<Item = &JobRecord> {
-        self.index.steps.members_of(id).map(|job| &*self.records[&job])
+        self.members_in_memory(id).map(|job| &*self.records[&job])
     }
 
     /// The queue of its first job and its number of entries, if the part may move to this pack now.

@@ -22,6 +22,8 @@ impl Lockstep {
             match *source {
                 PackSource::Record((_, id)) => ids.push(id),
                 PackSource::Workflow(part) => self.write_part(part, &mut writer)?,
+                // The model checks these, and has no payloads to copy.
+                PackSource::Lists { .. } => {}
                 PackSource::LegacyPack { number, .. } => {
                     let jobs = tables.legacy_pack(number).into_iter().flat_map(|pack| &pack.jobs);
                     ids.extend(jobs.map(|job| job.id));

@@ -1,5 +1,6 @@
 //! The workload of memos and output. Each job makes a few memoized calls that emit their numbers, and a
-//! follower reads them at any node.
+//! follower reads them at any node. They are read again after the next job, when an eager leader has packed
+//! them.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -31,6 +32,7 @@ pub(super) async fn run(mut client: Client, mut reader: Client) -> Checked {
             .map_err(text)
     };
     until("creating a queue", STEP_MAX, create).await?;
+    let mut previous = None;
     while client.broker.may_work().await {
         client.pause(100..=1_000).await;
         let job = JobRequest {
@@ -57,6 +59,38 @@ pub(super) async fn run(mut client: Client, mut reader: Client) -> Checked {
             ));
         }
         client.broker.shared.count("job followed");
+        if let Some((id, seen)) = previous.replace((id, live)) {
+            Box::pin(read_again(&mut reader, id, &seen)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A finished job has all its memos until they are forgotten, and its output also after that.
+async fn read_again(client: &mut Client, id: JobId, seen: &Seen) -> Checked {
+    for (forgets, count) in [(false, CALLS), (true, 0)] {
+        let page = until("reading a finished job's memos", STEP_MAX, async || {
+            let read = client.ask(async move |api| {
+                let job = api.job(DEFAULT_PROJECT, id, 0, Box::pin(pending())).await?.job;
+                if forgets {
+                    api.forget_memos(&job).await?;
+                }
+                api.memos_of_job(&job, None).await
+            });
+            read.await
+        });
+        let memos = Vec::from_iter(page.await?.items.into_iter().map(|memo| memo.value));
+        if memos != Vec::from_iter((0..count).map(number)) {
+            return Err(format!(
+                "job {id} has the memos {memos:?}, and should have {count}"
+            ));
+        }
+    }
+    let again = follow(client, id).await?;
+    if again != *seen {
+        return Err(format!(
+            "a follower of {id} saw {seen:?}, and a much later one {again:?}"
+        ));
     }
     Ok(())
 }

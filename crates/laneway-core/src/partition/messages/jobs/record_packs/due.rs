@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::{MergeKey, merge_key};
 use crate::ids::{Offset, Slot};
 use crate::messages::jobs::{
-    JobId, JobKey, JobRecord, PACK_BYTES_MAX, PACK_ENTRIES_MAX, PackId, PackPlan, PackPolicy, PackSource,
+    JobId, JobKey, JobLists, PACK_BYTES_MAX, PACK_ENTRIES_MAX, PackId, PackPlan, PackPolicy, PackSource,
 };
 use crate::partition::messages::MessageTables;
 use crate::time::WallTime;
@@ -88,10 +88,12 @@ impl Plans {
     }
 }
 
-fn entry_bytes(record: &JobRecord) -> u64 {
+fn entry_bytes(tables: &MessageTables, id: JobId) -> u64 {
+    let record = &tables.records[&id];
+    let lists = tables.job_lists(id).and_then(JobLists::packed_bytes).unwrap_or(0);
     let attempts = record.stored_attempts.as_ref().map_or(0, |it| it.bytes);
     let details = record.details.as_deref().map_or(0, crate::memory::content_bytes);
-    ENTRY_BYTES + record.error_bytes() + record.values_size() + u64::from(attempts) + details
+    ENTRY_BYTES + record.error_bytes() + record.values_size() + u64::from(attempts) + details + lists
 }
 
 fn minus_seconds(time: WallTime, seconds: u64) -> WallTime {
@@ -134,7 +136,7 @@ impl MessageTables {
             }
             let mut draft = Draft::new(slot, project, keep_seconds);
             let add = |draft: &mut Draft, key: &JobKey| {
-                draft.try_add(PackSource::Record(*key), 1, entry_bytes(&self.records[&key.1]))
+                draft.try_add(PackSource::Record(*key), 1, entry_bytes(self, key.1))
             };
             for key in keys() {
                 if !add(&mut draft, key) {

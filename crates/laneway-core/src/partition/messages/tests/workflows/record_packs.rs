@@ -69,6 +69,7 @@ impl Driver {
                     view.entries(&frames[&view.id])
                         .for_each(|(_, entry)| writer.push(&entry));
                 }
+                PackSource::Lists { .. } => {}
                 PackSource::LegacyPack { .. } | PackSource::Workflow(_) => {
                     unreachable!("these tests make none")
                 }
@@ -145,6 +146,37 @@ fn a_record_stays_in_memory_while_a_prepared_transaction_sends_its_id() {
     let (pack, _) = driver.write_pack(driver.next_plan(), &Frames::new());
     driver.apply(pack);
     assert!(driver.tables().job_record(id).is_some());
+}
+
+#[test]
+fn a_pack_does_not_bring_back_memos_that_were_forgotten_meanwhile() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let (id, _) = driver.send_chosen(1, JobSpec::default());
+    let leased = driver.receive(SOURCE, 1);
+    let appends = [ListKind::Output, ListKind::Memos].map(|kind| Append {
+        receipt: leased[0].receipt,
+        kind,
+        at: 0,
+        count: 1,
+        output_needed: 0,
+        block: Block { at: 0, bytes: 9 },
+    });
+    driver.run(SOURCE, Operation::Control(ControlOp::Append(appends.into())));
+    driver.settle(&leased, SettleAction::Ack).unwrap();
+    driver.pass(1);
+    let pack = |driver: &Driver| {
+        let (mut plan, lists) = (driver.next_plan(), driver.tables().job_lists(id).unwrap());
+        plan.sources.push(lists.pack_source(id));
+        driver.write_pack(plan, &Frames::new()).0
+    };
+    let outdated = pack(&driver);
+    driver.run(SOURCE, Operation::Control(ControlOp::ForgetMemos(id)));
+    driver.apply(outdated);
+    assert_eq!(driver.tables().record_packs().len(), 0);
+
+    driver.apply(pack(&driver));
+    let tables = driver.tables();
+    assert_eq!((tables.record_packs().len(), tables.job_lists(id)), (1, None));
 }
 
 #[test]

@@ -73,7 +73,8 @@ impl MessageTables {
         workflow: &'a Workflow,
         first: WorkflowPart,
     ) -> impl Iterator<Item = (&'a Workflow, WorkflowPart, u64)> {
-        let mut sizes = self.member_records(first.id).map(entry_bytes).peekable();
+        let members = self.members_in_memory(first.id);
+        let mut sizes = members.map(|job| entry_bytes(self, job)).peekable();
         let mut next = Some(first);
         std::iter::from_fn(move || {
             let mut part = next?;
