@@ -31,8 +31,11 @@ const TEMPORARY_SECONDS_MAX: u64 = 600;
 pub enum Growth {
     /// It frees or moves data, delivers it, or is an operator's action. It is never rejected.
     None,
-    /// It is part of a transaction that acks, which frees memory, perhaps in another partition. It may go
-    /// furthest above the limit.
+    /// A running job cannot end without it, and adds it only once. Holding back deliveries therefore bounds
+    /// it, and it may go furthest above the limit.
+    Finishing(u64),
+    /// It comes from a consumer whose work frees memory, perhaps in another partition: a transaction that
+    /// acks, or the jobs that a running job adds to its workflow.
     Draining(u64),
     /// It edits what exists or finishes accepted work, so it may use the reserve above the limit.
     Urgent(u64),
@@ -68,7 +71,11 @@ impl Growth {
     pub fn bytes(self) -> u64 {
         match self {
             Self::None => 0,
-            Self::Draining(bytes) | Self::Urgent(bytes) | Self::Temporary(bytes) | Self::New(bytes) => bytes,
+            Self::Finishing(bytes)
+            | Self::Draining(bytes)
+            | Self::Urgent(bytes)
+            | Self::Temporary(bytes)
+            | Self::New(bytes) => bytes,
         }
     }
 
@@ -82,6 +89,7 @@ impl Growth {
             (Self::Temporary(_), _) | (_, Self::Temporary(_)) => Self::Temporary(bytes),
             (Self::Urgent(_), _) | (_, Self::Urgent(_)) => Self::Urgent(bytes),
             (Self::Draining(_), _) | (_, Self::Draining(_)) => Self::Draining(bytes),
+            (Self::Finishing(_), _) | (_, Self::Finishing(_)) => Self::Finishing(bytes),
         }
     }
 
@@ -90,6 +98,7 @@ impl Growth {
     pub fn with_bytes(self, bytes: u64) -> Self {
         match self {
             Self::None => Self::None,
+            Self::Finishing(_) => Self::Finishing(bytes),
             Self::Draining(_) => Self::Draining(bytes),
             Self::Urgent(_) => Self::Urgent(bytes),
             Self::Temporary(_) => Self::Temporary(bytes),

@@ -150,21 +150,14 @@ impl Replicas {
         &self.context.hold
     }
 
-    /// Refuses writes that need space while the disk is low.
+    /// Refuses new data while the disk is low.
     pub fn check_disk(&self) -> Result<(), RequestError> {
-        if !self.disk.is_low() {
-            return Ok(());
-        }
-        let message = format!(
-            "the disk is low: {} bytes are free and {} are reserved; free up space or use a larger disk; pops, acks and deletions still work, and deleting queues frees space unless the disk is completely full",
-            self.disk.free_bytes(),
-            self.limits.disk_free_bytes_min
-        );
-        Err(RequestError::of(
-            ErrorClass::StorageFull,
-            ErrorCode::StorageFull,
-            message,
-        ))
+        self.disk.admit_new()
+    }
+
+    /// Admits `bytes` that accepted work needs in order to finish. A low disk has a reserve for those.
+    pub fn check_disk_reserve(&self, bytes: usize) -> Result<(), RequestError> {
+        self.disk.admit_finishing(bytes as u64)
     }
 
     /// The damaged files that are still needed, each with its partition.

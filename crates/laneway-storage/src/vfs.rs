@@ -66,6 +66,9 @@ pub trait Vfs: Send + Sync + fmt::Debug + 'static {
     /// Bytes that an unprivileged process may still allocate on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
+    /// Whether no file can be created in `dir`, because its file system has no inodes left.
+    fn is_out_of_inodes(&self, dir: &Path) -> bool;
+
     /// Removes the permissions of group and others from `path`, and if `recursive` from everything below it.
     /// Files created through this trait are already private.
     fn make_private(&self, _path: &Path, _recursive: bool) -> io::Result<()> {

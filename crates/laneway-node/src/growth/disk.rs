@@ -59,7 +59,10 @@ impl Growth {
             + replicas.checkpoint_bytes.load(Ordering::Relaxed);
         let (free, reserved) = (replicas.disk.free_bytes(), replicas.limits.disk_free_bytes_min);
         let node = self.router.local.identity().node;
-        (replicas.disk.is_low() || needed.saturating_add(reserved) > free).then(|| {
+        if let Some(problem) = replicas.disk.problem() {
+            return Some(format!("splitting needs room on node {node}, where {problem}"));
+        }
+        (needed.saturating_add(reserved) > free).then(|| {
             format!("splitting needs up to {needed} bytes on node {node}, where {free} are free and {reserved} are reserved; free up space first")
         })
     }

@@ -57,7 +57,7 @@ impl Leader<'_> {
     /// Moves one batch, and returns whether there was any. Concurrent calls are safe: the command checks each
     /// message.
     pub(super) async fn move_dead_letters(&self, queue: QueueId) -> Result<bool, RequestError> {
-        self.replicas.check_disk()?;
+        self.replicas.check_disk_reserve(0)?;
         // Without the lock, every waiting receive would log its own copy of the same payloads.
         let _one_mover = self.partition.dead_lettering.lock().await;
         let due = self.query(move |tables, now| {
@@ -117,6 +117,7 @@ impl Leader<'_> {
         if messages.is_empty() {
             return Ok(false);
         }
+        self.replicas.check_disk_reserve(blob.len())?;
         let command = MessageCommand::on(queue, Operation::DeadLetter { target, messages });
         if self.propose(command, blob.into()).await? == MessageReply::Done {
             super::spans::record(self.replicas, spans);

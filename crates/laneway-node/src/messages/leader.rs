@@ -139,6 +139,13 @@ impl<'a> Leader<'a> {
         }
     }
 
+    /// Whether up to `bytes` of finished work may move from memory to disk. That uses a low disk's reserve
+    /// only while memory is short, because running jobs need it otherwise.
+    pub(crate) fn may_move_to_disk(&self, bytes: usize) -> bool {
+        !self.replicas.disk.is_low()
+            || self.fullness().is_short() && self.replicas.check_disk_reserve(bytes).is_ok()
+    }
+
     /// Proposes an operation that stores no payload.
     pub(super) async fn run(
         &self,
@@ -189,6 +196,12 @@ impl Apply {
         })
     }
 
+    /// Whether a job that was accepted needs it in order to end.
+    fn finishes_work(&self) -> bool {
+        self.operation.as_settle().is_some()
+            || matches!(self.operation, Operation::Control(ControlOp::Wake(..)))
+    }
+
     /// Whether applying it twice gives the same result as applying it once.
     fn is_idempotent(&self) -> bool {
         match self.operation.as_send() {
@@ -212,6 +225,11 @@ impl AtLeader for Apply {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<MessageReply, RequestError> {
         let may_exhaust = !self.only_acks();
+        match self.blob.len() {
+            0 => {}
+            bytes if self.finishes_work() => replicas.check_disk_reserve(bytes)?,
+            _ => replicas.check_disk()?,
+        }
         let is_dead_letter =
             |part: &&SettlePart| matches!(part, SettlePart::Reason(_, NackReason::DeadLetter));
         let dead_letters = self
@@ -238,9 +256,6 @@ impl AtLeader for Apply {
             .any(|block| block.at as usize + block.bytes as usize > blob.len())
         {
             return Err(unexpected(&"a block outside its blob"));
-        }
-        if !blob.is_empty() {
-            replicas.check_disk()?;
         }
         let leader = Leader::at_version(replicas, group, version).await?;
         let reply = leader.propose(command, blob).await?;

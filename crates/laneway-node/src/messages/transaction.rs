@@ -139,7 +139,6 @@ impl Messages {
             if sends.is_empty() {
                 continue;
             }
-            self.router.check_gateway_disk().map_err(MessageError::Failed)?;
             let queue = Box::pin(self.mark_used_ids(&queue, &mut messages, &mut seen)).await?;
             let queue = self.queue_for_send(queue, &messages).await?;
             let mut errors = vec![None; sends.len()];

@@ -95,9 +95,11 @@ impl Node {
     fn with_local_problems(&self, mut reasons: Vec<String>) -> Readiness {
         reasons.extend(self.inner.cluster.withdrawal.problem().map(str::to_owned));
         if self.waits_for_room() {
+            let problem = self.inner.replicas.disk.problem();
             reasons.push(format!(
-                "the disk of {} is full and writes wait: free some space",
-                self.inner.replicas.data_dir.display()
+                "the disk of {} is full and writes wait: {}",
+                self.inner.replicas.data_dir.display(),
+                problem.as_deref().unwrap_or("free some space")
             ));
         }
         reasons.extend(self.inner.keyring.problems(|| {
@@ -156,6 +158,7 @@ impl Node {
             data_dir: inner.replicas.data_dir.display().to_string(),
             disk_free_bytes: inner.replicas.disk.free_bytes(),
             disk_low: inner.replicas.disk.is_low(),
+            disk_problem: inner.replicas.disk.problem(),
             groups,
             storage: self.storage_status(),
             parked_pops: inner.waiters.parked(),

@@ -42,6 +42,15 @@ impl TransactPart {
         !self.acks.is_empty() || !self.named_leases.is_empty()
     }
 
+    /// A transaction that acks may write its `bytes` to a low disk's reserve.
+    pub(super) fn check_disk(&self, replicas: &Replicas, bytes: usize) -> Result<(), RequestError> {
+        if self.transaction_has_acks() {
+            replicas.check_disk_reserve(bytes)
+        } else {
+            replicas.check_disk()
+        }
+    }
+
     /// Finds the messages that its acks name.
     pub(super) async fn resolve(
         self,
@@ -49,7 +58,7 @@ impl TransactPart {
         group: PartitionId,
     ) -> Result<BundleAsk, RequestError> {
         if !self.pushes.is_empty() {
-            replicas.check_disk()?;
+            self.check_disk(replicas, self.pushes.iter().map(|push| push.block.len()).sum())?;
         }
         let partition = replicas.own_partition(group)?;
         // Until a new leader is serving, it may not know messages that the previous leader delivered.

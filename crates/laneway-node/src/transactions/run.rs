@@ -13,7 +13,7 @@ use super::request::{Aborted, Committed, StateRequest, Transacted};
 use super::{AttemptError, Transactions};
 use crate::api::{QUEUE_MODE_GROUP, RequestError, Rollback, TransactOutcome, TransactReply, TransactRequest};
 use crate::lanes::push::{self, LanePart};
-use crate::messages::transaction::{MessageError, MessagePlan};
+use crate::messages::transaction::{MessageError, MessageOp, MessagePlan};
 use crate::routing::{RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
 impl Transactions {
@@ -57,7 +57,8 @@ impl Transactions {
                 .check_names(&item.queue, &[&item.lane, QUEUE_MODE_GROUP])?;
             self.lanes.check_transaction_id(&item.transaction_id)?;
         }
-        if !request.pushes.is_empty() {
+        let sends = !request.pushes.is_empty() || state.messages.iter().any(MessageOp::is_send);
+        if sends && request.acks.is_empty() && !state.has_acks() {
             self.lanes.router.check_gateway_disk()?;
         }
         // A lease may come from a partition that was split off so recently that this node does not know it.

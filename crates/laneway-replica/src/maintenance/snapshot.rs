@@ -19,8 +19,8 @@ impl Maintainer {
 
     /// Writes a snapshot of the applied state, together with a full checkpoint.
     pub(super) async fn make_snapshot(&mut self, request: SnapshotRequest) {
-        let made = if self.work.disk.is_low() {
-            Err("the disk is low".to_owned())
+        let made = if let Some(problem) = self.work.disk.problem() {
+            Err(problem)
         } else {
             self.export(request.partition).await
         };

@@ -39,7 +39,7 @@ impl MemoryAccount {
     ) -> Admitted {
         let objection = match growth {
             Growth::None => return Ok(None),
-            Growth::Urgent(_) => None,
+            Growth::Urgent(_) | Growth::Finishing(_) => None,
             Growth::Draining(_) | Growth::Temporary(_) => follower.filter(|it| it.excess_percent >= 100),
             Growth::New(_) => follower,
         };

@@ -48,6 +48,7 @@ impl Capacity {
             Growth::Temporary(_) => self.total / 32,
             Growth::Urgent(_) => self.total / 16,
             Growth::Draining(_) => (self.total - self.limit) / 2,
+            Growth::Finishing(_) => (self.total - self.limit) / 4 * 3,
         }
     }
 
@@ -105,7 +106,7 @@ pub struct Usage {
     pub(crate) filling: Option<u64>,
     pub(crate) delivering_queues: u64,
     pub(crate) response_bytes: u64,
-    /// Finished records cannot be packed then.
+    /// The disk's reserve is used up, so finished records cannot be packed.
     pub(crate) is_disk_low: bool,
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use laneway_core::command::{Ack, AckStatus, Command, NackContext};
 use laneway_core::memory::Growth;
 use laneway_core::state::MessagePart;
+use laneway_raft::FeatureLevel;
 
 use super::running::Running;
 use super::state::Request;
@@ -42,7 +43,13 @@ impl Running {
             // Only timers and schedules drop duplicates, and they were admitted when they were set.
             Ask::Bundle(_) if state.is_some_and(|part| part.drops_duplicates) => Growth::None,
             Ask::Bundle(bundle) => bundle.pushes.iter().map(of_push).fold(Growth::None, Growth::and),
-            Ask::Command(command, _) => machine.growth(command),
+            Ask::Command(command, _) => match machine.growth(command) {
+                // Below this level a job's lists stay in memory after its end, so deliveries do not bound them.
+                Growth::Finishing(bytes) if !self.context.level.allows(FeatureLevel::RELEASE_0_10) => {
+                    Growth::Urgent(bytes)
+                }
+                growth => growth,
+            },
             // The catalog has admitted its changes.
             Ask::Claim(_) | Ask::Changes(_) => Growth::None,
         };

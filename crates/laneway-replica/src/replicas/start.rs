@@ -131,8 +131,11 @@ impl Replicas {
             handles.map(|handle| AnyReplica::Partition(Arc::clone(handle), context.for_partition(handle.id)));
         let all: Vec<_> = [catalog.clone()].into_iter().chain(partitions).collect();
         let supervisor = start_all(&all).await?;
-        let disk = Arc::new(Disk::new(limits.disk_free_bytes_min));
-        disk.look(&*context.vfs, data_dir, &context.wal);
+        let disk = Arc::new(Disk::new(
+            limits.disk_free_bytes_min,
+            context.storage.wal_segment_bytes,
+        ));
+        disk.look(&*context.vfs, data_dir, &context.wal, 0);
         let checkpoint_bytes = Arc::default();
         let maintenance = Maintenance::start(Work {
             vfs: Arc::clone(&context.vfs),

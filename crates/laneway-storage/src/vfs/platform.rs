@@ -6,6 +6,6 @@ mod linux;
 mod macos;
 
 #[cfg(target_os = "linux")]
-pub(super) use linux::{allocate, free_bytes, sync_data};
+pub(super) use linux::{allocate, free_bytes, reports_no_free_inodes, sync_data};
 #[cfg(target_os = "macos")]
-pub(super) use macos::{allocate, free_bytes, sync_data};
+pub(super) use macos::{allocate, free_bytes, reports_no_free_inodes, sync_data};

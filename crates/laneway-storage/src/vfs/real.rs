@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Vfs, VfsFile, VfsLock, platform};
+use super::{Vfs, VfsFile, VfsLock, is_full, platform};
 
 /// The most buffers that one `pwritev` accepts (`IOV_MAX` on Linux and macOS).
 const WRITE_BUFFERS_MAX: usize = 1024;
@@ -17,6 +17,8 @@ const WRITE_BUFFERS_MAX: usize = 1024;
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 const GROUP_AND_OTHERS: u32 = 0o077;
+
+const INODE_PROBE_FILE: &str = "inode-probe.tmp";
 
 /// The host's file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -123,6 +125,17 @@ impl Vfs for RealVfs {
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         platform::free_bytes(path)
+    }
+
+    fn is_out_of_inodes(&self, dir: &Path) -> bool {
+        if !platform::reports_no_free_inodes(dir) {
+            return false;
+        }
+        // Some network file systems always report none, so only a failed creation proves it.
+        let probe = dir.join(INODE_PROBE_FILE);
+        let is_refused = self.create(&probe).is_err_and(|error| is_full(&error));
+        let _ = self.remove(&probe);
+        is_refused
     }
 
     fn make_private(&self, path: &Path, recursive: bool) -> io::Result<()> {

@@ -135,6 +135,11 @@ impl SimVfs {
         self.lock().disk_bytes = bytes;
     }
 
+    /// While set, creating a file fails with [`io::ErrorKind::StorageFull`].
+    pub fn set_out_of_inodes(&self, is_out: bool) {
+        self.lock().is_out_of_inodes = is_out;
+    }
+
     /// Bytes of all files.
     pub fn used_bytes(&self) -> u64 {
         self.lock().used_bytes()
@@ -233,6 +238,9 @@ impl Vfs for SimVfs {
         }
         if path.parent().is_some_and(|dir| !state.dirs.contains(dir)) {
             return Err(io::ErrorKind::NotFound.into());
+        }
+        if state.is_out_of_inodes {
+            return Err(io::ErrorKind::StorageFull.into());
         }
         let inode = Arc::new(Inode::default());
         state.set_name(path, Some(inode.clone()));
@@ -381,6 +389,10 @@ impl Vfs for SimVfs {
         Ok(state
             .disk_bytes
             .map_or(u64::MAX, |disk| disk.saturating_sub(state.used_bytes())))
+    }
+
+    fn is_out_of_inodes(&self, _dir: &Path) -> bool {
+        self.lock().is_out_of_inodes
     }
 
     fn blocks(&self) -> bool {

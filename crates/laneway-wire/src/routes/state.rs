@@ -17,7 +17,7 @@ const PAGE: &[Parameter] = &[AFTER, LIMIT];
 macro_rules! state_routes { ($expand:ident) => { $expand! {
     post "/api/v1/kv" => queen::state::kv::call, StateRead, "kv",
         doc("Run KV operations atomically; writes need the permission state.write")
-            .query(&[("draining", Text, "With true, a call with a required putIfAbsent may use a full node's reserve for consumers.")])
+            .query(&[("draining", Text, "With true, the call stores the outcome of consumed work, so it may use the reserves of a full node and a low disk.")])
             .body::<Operations<KvOperation>>().json::<Results<KvResult>>();
     post "/api/v1/kv/wait" => queen::state::kv::wait, StateRead, "kv_wait",
         doc("Get the keys that have changed, and wait until one has").body::<KvWait>().json::<KvChanges>();

@@ -377,7 +377,7 @@ impl MessageCommand {
             Operation::Control(ControlOp::Append(appends)) => {
                 match appends.iter().filter(|append| append.at == 0).count() {
                     0 => Growth::None,
-                    new => Growth::Urgent(LISTS_BYTES * count(new)),
+                    new => Growth::Finishing(LISTS_BYTES * count(new)),
                 }
             }
             Operation::Intervene(actions) => intervention_growth(actions),
@@ -455,10 +455,12 @@ fn workflow_growth(command: &WorkflowCommand) -> Growth {
     };
     let lanes: BTreeSet<_> = new.jobs.iter().map(|job| (job.queue, job.priority)).collect();
     let lanes = 2 * (LANE_BYTES + ROW_BYTES + 4 * DELIVERY_BYTES) * count(lanes.len());
-    let steps = plan.map_or(0, |plan| {
-        4 * ROW_BYTES + row_bytes(Some(plan)) + 2 * STEP_BYTES * count(plan.steps.len())
-    });
-    Growth::New(lanes + steps + KEPT_BYTES * count(new.jobs.len()))
+    let jobs = lanes + KEPT_BYTES * count(new.jobs.len());
+    let Some(plan) = plan else {
+        // The running job that adds them cannot end without them.
+        return Growth::Draining(jobs);
+    };
+    Growth::New(jobs + 4 * ROW_BYTES + row_bytes(Some(plan)) + 2 * STEP_BYTES * count(plan.steps.len()))
 }
 
 /// Assumes that every lane is new and that every message is delayed.

@@ -86,8 +86,8 @@ async fn run(
     call.check(caller)?;
     let mut state = StateRequest::default();
     call.add_to(&mut state);
-    // The reserve limits only new keys, so overwrites alone could otherwise keep any number of replies.
-    state.is_draining = is_draining && call.must_create_key();
+    // A leader limits only the new keys of such a call, so overwrites could keep any number of replies.
+    state.is_draining = is_draining && (call.must_create_key() || !gateway.node.memory().is_overfull());
     match gateway
         .node
         .state()

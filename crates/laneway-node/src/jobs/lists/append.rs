@@ -203,7 +203,8 @@ impl AtLeader for AppendEntries {
     type Answer = MessageReply;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<MessageReply, RequestError> {
-        replicas.check_disk()?;
+        let entries = self.items.iter().flat_map(|item| &item.entries);
+        replicas.check_disk_reserve(entries.map(Bytes::len).sum())?;
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         let mut runs = self.runs(&leader).await?;
         // A live receipt proves that this replica has applied its receive. Any other needs a current leader.

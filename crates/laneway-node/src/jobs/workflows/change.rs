@@ -42,8 +42,12 @@ impl AtLeader for ChangeWorkflow {
         {
             return Err(unexpected(&"a block outside its blob"));
         }
-        if !blob.is_empty() {
-            replicas.check_disk()?;
+        match command {
+            WorkflowCommand::Create(_) | WorkflowCommand::CreateDetailed(..) => replicas.check_disk()?,
+            WorkflowCommand::Add(..) | WorkflowCommand::AddDetailed(..) => {
+                replicas.check_disk_reserve(blob.len())?;
+            }
+            WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_) => {}
         }
         let leader = Leader::at_version(replicas, group, version).await?;
         let is_for_job = matches!(command, WorkflowCommand::CancelJob(_));

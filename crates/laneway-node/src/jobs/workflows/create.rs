@@ -119,6 +119,7 @@ impl Jobs {
             for (at, step) in (0..).zip(&new.steps) {
                 jobs.extend(place(at, &step.name, &step.jobs));
             }
+            self.router.check_gateway_disk()?;
             let create = |jobs, options| {
                 let new = Box::new(NewWorkflow {
                     id,
@@ -205,7 +206,6 @@ impl Jobs {
         command: &(dyn Fn(NewJobs, Vec<JobOptions>) -> WorkflowCommand + Sync),
     ) -> Result<WorkflowReply, RequestError> {
         check_size(jobs).map_err(failed)?;
-        self.router.check_gateway_disk()?;
         for _ in 0..VALIDATIONS_MAX {
             let Some(queues) = self.queues_of(jobs).await? else {
                 continue;

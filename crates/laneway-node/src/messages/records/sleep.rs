@@ -122,7 +122,6 @@ impl AtLeader for SleepJobs {
     type Answer = MessageReply;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<MessageReply, RequestError> {
-        replicas.check_disk()?;
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         let mut results = Vec::new();
         let mut sleeps = Vec::new();
@@ -147,6 +146,7 @@ impl AtLeader for SleepJobs {
                 copy,
             });
             if blob.len() as u64 >= self.bytes_max || results.len() + sleeps.len() == self.sleeps.len() {
+                replicas.check_disk_reserve(blob.len())?;
                 let operation = Operation::Control(ControlOp::Sleep(std::mem::take(&mut sleeps)));
                 let command = MessageCommand::on(self.queue, operation);
                 match leader.propose(command, std::mem::take(&mut blob).into()).await? {

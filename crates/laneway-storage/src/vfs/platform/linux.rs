@@ -25,3 +25,8 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = statvfs(path)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
+
+/// A file system without a fixed number of inodes reports a total of zero.
+pub(crate) fn reports_no_free_inodes(path: &Path) -> bool {
+    statvfs(path).is_ok_and(|stat| stat.f_files > 0 && stat.f_favail == 0)
+}

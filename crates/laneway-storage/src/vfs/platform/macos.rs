@@ -31,3 +31,8 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = statfs(path)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_bsize.into()))
 }
+
+/// A file system without a fixed number of inodes reports a total of zero.
+pub(crate) fn reports_no_free_inodes(path: &Path) -> bool {
+    statfs(path).is_ok_and(|stat| stat.f_files > 0 && stat.f_ffree == 0)
+}

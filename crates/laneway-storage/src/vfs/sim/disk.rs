@@ -30,6 +30,7 @@ pub(super) struct State {
     pub(super) syncs: u64,
     pub(super) read_bytes: u64,
     pub(super) disk_bytes: Option<u64>,
+    pub(super) is_out_of_inodes: bool,
     pub(super) nonces: u64,
 }
 

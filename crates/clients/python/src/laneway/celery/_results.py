@@ -28,6 +28,8 @@ Record = dict[str, Any]
 # In base64, and with the rest of its record, it fits into a value of 64 KiB.
 _CHUNK_BYTES = 40_000
 _CHUNKS_PER_CALL = 50
+# With this query, a call may use the reserves of a full node and a low disk.
+_DRAINING = "?draining=true"
 # A larger record is not kept for a later `get`.
 _SMALL_CHARS_MAX = 4096
 # A waiter reads only a key's newest value. So that `on_message` still gets states that follow each other
@@ -60,7 +62,8 @@ class Results:
             for key, at in zip(self._chunks(record), range(0, len(payload), _CHUNK_BYTES), strict=True)
         ]
         for start in range(0, len(writes), _CHUNKS_PER_CALL):
-            self._with_room(partial(self._session.operate, writes[start : start + _CHUNKS_PER_CALL]))
+            part = writes[start : start + _CHUNKS_PER_CALL]
+            self._with_room(partial(self._session.operate, part, _DRAINING))
         return record
 
     def payload(self, record: Record) -> bytes | None:
@@ -136,7 +139,7 @@ class Results:
     def commit(self, operations: Sequence[Operation]) -> Any:
         """Stores the outcome of a task, for which a full node has a reserve."""
         path, body = self._session.commit_request(operations)
-        return self._with_room(partial(self._session.post, f"{path}?draining=true", body))
+        return self._with_room(partial(self._session.post, path + _DRAINING, body))
 
     def _with_room(self, write: Callable[[], T]) -> T:
         """A task waits while the cluster is full, because Celery would take an error for the task's own."""

@@ -267,20 +267,21 @@ class Session:
         messages = [{"type": "sendMessage", **send} for send in sends]
         return "/api/v1/transaction", {"operations": messages, "kv": operations}
 
-    async def apply(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
+    async def apply(self, operations: Sequence[Operation], query: str = "") -> list[dict[str, Any]]:
         """Applies KV operations that are safe to repeat, in as many calls as they need."""
 
         async def post(part: Sequence[Operation]) -> Any:
-            return (await self.transport.call("POST", *self.commit_request(part)))["results"]
+            path, body = self.commit_request(part)
+            return (await self.transport.call("POST", path + query, body))["results"]
 
         results: list[dict[str, Any]] = []
         for start in range(0, len(operations), _OPERATIONS_MAX):
             results += await in_halves(operations[start : start + _OPERATIONS_MAX], post)
         return results
 
-    def operate(self, operations: Sequence[Operation]) -> list[dict[str, Any]]:
+    def operate(self, operations: Sequence[Operation], query: str = "") -> list[dict[str, Any]]:
         """A blocking `apply`."""
-        return self.run(self.apply(operations)) if operations else []
+        return self.run(self.apply(operations, query)) if operations else []
 
     def post(
         self, path: str, body: object, headers: Mapping[str, str] | None = None, seconds: float = math.inf
