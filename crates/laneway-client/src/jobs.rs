@@ -134,6 +134,12 @@ impl Client {
         self.delete(&query.path(JOBS)).await
     }
 
+    /// Drops the finished jobs and workflows whose data on disk is damaged, or in a dry run counts them.
+    pub async fn delete_damaged_records(&self, dry_run: bool) -> Result<DeletedRecords, ClientError> {
+        self.delete(&format!("{JOBS}?damaged=true&dryRun={dry_run}"))
+            .await
+    }
+
     /// Deletes one batch of finished workflows with their jobs.
     pub async fn delete_workflows(&self, query: &DeleteRecordsQuery) -> Result<DeletedRecords, ClientError> {
         self.delete(&query.path(WORKFLOWS)).await

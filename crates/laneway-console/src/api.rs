@@ -54,6 +54,16 @@ impl<F: Fn(&str) -> Option<ApiResponse>> Api<F> {
         names.into_iter().map(|(_, name)| name).collect()
     }
 
+    /// The `damage` that some response so far has skipped.
+    pub(crate) fn damage(&self) -> Option<Value> {
+        let responses = self.responses();
+        let mut all = responses
+            .values()
+            .flatten()
+            .flat_map(|response| response.get_attr("damage"));
+        all.find(|damage| !list(damage, "partitions").is_empty())
+    }
+
     pub(crate) fn is_catalog_down(&self) -> bool {
         let status = self.get("/api/v1/raft/status").unwrap_or_default();
         let catalog = list(&status, "groups").into_iter().next().unwrap_or_default();

@@ -8,6 +8,7 @@
 //! - `failure(target)`: the `status` and `message` with which a GET fails, or `none`.
 //! - `celery_result(id)`: what a Celery task has stored, or `none`.
 //! - `missing_partitions()`: the partitions that the responses so far have left out.
+//! - `damage()`: the damaged data that the responses so far have skipped, or `none`.
 
 use std::error::Error as _;
 use std::sync::{Arc, LazyLock};
@@ -77,6 +78,7 @@ impl View {
             })
         };
         let [api_if_allowed, api_if_found] = [403, 404].map(none_on);
+        let damaged = Arc::clone(&api);
         let context = context! {
             view => self.0,
             query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
@@ -90,6 +92,7 @@ impl View {
             api_if_allowed,
             api_if_found,
             celery_result => Value::from_function(move |id: &str| celery::find_result(&results, id)),
+            damage => Value::from_function(move || damaged.damage()),
             missing_partitions => Value::from_function(move || Value::from_iter(api.missing_partitions())),
         };
         let (page, failure) = match me.map(|_| render(self.0, context.clone())) {

@@ -5,6 +5,7 @@
 
 pub(crate) mod actions;
 pub(crate) mod arguments;
+pub(crate) mod damage;
 pub(crate) mod delete;
 pub(crate) mod errors;
 pub(crate) mod find;
@@ -26,6 +27,7 @@ use laneway_replica::Replicas;
 
 pub use self::actions::{JobAction, MatchedJobs};
 pub use self::arguments::ArgumentsPart;
+pub use self::damage::Damage;
 pub use self::delete::DeletedBatch;
 pub use self::find::JobLabel;
 pub use self::lists::append::NewEntries;

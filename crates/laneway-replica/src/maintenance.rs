@@ -5,13 +5,14 @@
 //! stops the node: it may leave a store's index half changed, and a later round could then delete live data.
 
 mod checkpoint;
+mod disk;
 mod purge;
 mod scrub;
 mod snapshot;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::Instant;
 
+pub use self::disk::Disk;
 use self::scrub::Scrubs;
 
 use crate::driver::{Handle, Msg};
@@ -57,68 +59,6 @@ const CACHE_PERIODS: usize = 2;
 
 /// A checkpoint is abandoned if its actor sends no rows for this long.
 const ROWS_WAIT: Duration = Duration::from_secs(30);
-
-/// Free space of the data directory's file system, as last seen.
-#[derive(Debug)]
-pub struct Disk {
-    free: AtomicU64,
-    low: AtomicBool,
-    /// The data directory was removed under the node, so its open files are lost when the process ends.
-    removed: AtomicBool,
-    free_bytes_min: u64,
-}
-
-impl Disk {
-    pub(crate) fn new(free_bytes_min: u64) -> Self {
-        Self {
-            free: AtomicU64::new(u64::MAX),
-            low: AtomicBool::new(false),
-            removed: AtomicBool::new(false),
-            free_bytes_min,
-        }
-    }
-
-    pub fn is_removed(&self) -> bool {
-        self.removed.load(Ordering::Relaxed)
-    }
-
-    pub fn is_low(&self) -> bool {
-        self.low.load(Ordering::Relaxed)
-    }
-
-    pub fn free_bytes(&self) -> u64 {
-        self.free.load(Ordering::Relaxed)
-    }
-
-    /// Measures the free space, and logs when it becomes low or recovers. The disk also counts as low if
-    /// `wal` cannot get a spare segment.
-    pub fn look(&self, vfs: &dyn Vfs, dir: &std::path::Path, wal: &Wal) {
-        if matches!(vfs.exists(&dir.join(IDENTITY_FILE)), Ok(false)) {
-            self.removed.store(true, Ordering::Relaxed);
-            return;
-        }
-        let free = match vfs.free_bytes(dir) {
-            Ok(free) => free,
-            Err(error) => {
-                tracing::warn!(%error, "free disk space is not readable");
-                return;
-            }
-        };
-        self.free.store(free, Ordering::Relaxed);
-        let low = free < self.free_bytes_min || !wal.reserve();
-        if self.low.swap(low, Ordering::Relaxed) != low {
-            if low {
-                tracing::warn!(
-                    free,
-                    reserve = self.free_bytes_min,
-                    "disk is low, pushes are rejected"
-                );
-            } else {
-                tracing::info!(free, "disk has space again, pushes are accepted");
-            }
-        }
-    }
-}
 
 /// The parts of the node that maintenance uses.
 pub(crate) struct Work {
@@ -303,13 +243,14 @@ impl Maintainer {
         self.refresh_replicas(&partitions);
         if self.last_retain.elapsed() >= RETENTION_INTERVAL {
             self.last_retain = Instant::now();
-            self.work
-                .disk
-                .look(&*self.work.vfs, &self.work.data_dir, &self.work.wal);
+            let work = &self.work;
+            let checkpoint_bytes = work.checkpoint_bytes.load(Ordering::Relaxed);
+            work.disk
+                .look(&*work.vfs, &work.data_dir, &work.wal, checkpoint_bytes);
             for partition in &partitions {
                 partition
                     .is_disk_low
-                    .store(self.work.disk.is_low(), Ordering::Relaxed);
+                    .store(self.work.disk.is_reserve_used_up(), Ordering::Relaxed);
                 partition.cast(Msg::Custom(PartitionMsg::Retain));
             }
             self.purge_deferred().await;
@@ -484,7 +425,11 @@ impl Maintainer {
             let should_recycle = live == 0
                 || in_use >= self.work.storage.wal_segments_max as usize
                 || lanes.sum::<u64>() > LANES_IN_WAL_MAX;
-            if !should_recycle || live > 0 && self.damaged_segments.contains(&segment.id) {
+            let is_salvaged = stores
+                .iter()
+                .any(|it| it.payloads.begin_segment_salvage(segment.id));
+            let is_blocked = live > 0 && self.damaged_segments.contains(&segment.id);
+            if !is_salvaged && (!should_recycle || is_blocked) {
                 continue;
             }
             match recycle_segment(&self.work.wal, &stores, segment.id, || {

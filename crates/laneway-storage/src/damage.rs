@@ -3,10 +3,11 @@
 //! Blocks are verified only when they are read. A *scrub* reads every file in small steps, so that corruption
 //! in rarely read blocks is found while another replica still has a good copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use laneway_core::ids::{LaneId, Offset};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::sealed::FileError;
@@ -54,15 +55,26 @@ impl ScrubCursor {
 /// The damaged files of one store.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
-    files: Mutex<BTreeMap<PathBuf, String>>,
+    files: Mutex<BTreeMap<PathBuf, Findings>>,
+}
+
+/// What is known about one damaged file.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    what: String,
+    /// The messages on which a read of one message has failed.
+    pub(crate) failed_reads: BTreeSet<(LaneId, Offset)>,
+    /// Set once a salvage is requested: the damaged messages, which must die before the rest can be copied.
+    pub(crate) salvage_after: Option<BTreeSet<(LaneId, Offset)>>,
 }
 
 impl Damage {
     /// Records a damaged file. Only its first error is kept.
     pub(crate) fn record(&self, file: &Path, what: &dyn fmt::Display) {
-        self.lock()
-            .entry(file.to_owned())
-            .or_insert_with(|| what.to_string());
+        self.lock().entry(file.to_owned()).or_insert_with(|| Findings {
+            what: what.to_string(),
+            ..Findings::default()
+        });
     }
 
     pub(crate) fn record_error(&self, error: &FileError) {
@@ -82,14 +94,14 @@ impl Damage {
 
     pub(crate) fn list(&self) -> Vec<DamagedFile> {
         let files = self.lock();
-        let damaged = files.iter().map(|(file, what)| DamagedFile {
+        let damaged = files.iter().map(|(file, findings)| DamagedFile {
             file: file.clone(),
-            what: what.clone(),
+            what: findings.what.clone(),
         });
         damaged.collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, String>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Findings>> {
         // Every change is a single map operation, so a panic cannot leave the map inconsistent.
         self.files.lock()
     }

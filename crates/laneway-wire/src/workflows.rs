@@ -1,6 +1,7 @@
 //! Bodies of `/v1/jobs` and `/v1/workflows`. A job is a message with a record, and a workflow is a graph of
 //! steps, each with any number of jobs.
 
+mod damage;
 mod events;
 mod send;
 
@@ -10,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use self::damage::Damage;
 pub use self::events::{JobEvent, JobEventKind, JobMemo, JobMemoPage};
 pub use self::send::{SendJobRequest, SendJobResponse};
 use crate::input;
@@ -305,6 +307,9 @@ pub struct JobPage {
     /// read only their first 4 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsearched: Option<u64>,
+    /// Present while damaged data on disk may hide some records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
     /// The `cursor` of the next page; null on the last page.
     pub next_cursor: Option<String>,
 }
@@ -469,6 +474,9 @@ pub struct StepCounts {
 pub struct WorkflowPage {
     /// Newest first. A page that is not the last may be short or empty.
     pub workflows: Vec<Workflow>,
+    /// Present while damaged data on disk may hide some records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
     /// The `cursor` of the next page; null on the last page.
     pub next_cursor: Option<String>,
 }
@@ -520,6 +528,9 @@ pub struct MatchedJobs {
     /// When the newest match ended, or else was sent; null if none match. Give a dry run's first one as
     /// `until`, to leave out the jobs that come after it.
     pub newest_at: Option<String>,
+    /// Present while damaged data on disk may hide some records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
     /// The `cursor` of the next batch; null after the last.
     pub next_cursor: Option<String>,
 }
@@ -547,6 +558,9 @@ pub struct JobStates {
     /// read only their first 4 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsearched: Option<u64>,
+    /// Present while damaged data on disk may hide some records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
     /// The `cursor` of the next batch; null after the last.
     pub next_cursor: Option<String>,
 }
@@ -559,6 +573,9 @@ pub struct DeletedRecords {
     /// The jobs or workflows that were deleted, or in a dry run would be. It can be 0 before the last batch.
     pub deleted: u64,
     pub dry_run: bool,
+    /// Present if damaged data remains on disk. A deletion by filter skips the records in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Damage>,
     /// The `cursor` of the next batch; null after the last.
     pub next_cursor: Option<String>,
 }

@@ -283,7 +283,7 @@ impl JobRecord {
     }
 
     /// Its values and signals, and the frame of its attempts.
-    pub(crate) fn frames(&self) -> impl Iterator<Item = Offset> + use<> {
+    pub fn frames(&self) -> impl Iterator<Item = Offset> + use<> {
         let attempts = self.stored_attempts.as_ref().map(|stored| stored.frame);
         let signals = self.signals().map(|signal| signal.frame);
         self.values().into_iter().flatten().chain(attempts).chain(signals)

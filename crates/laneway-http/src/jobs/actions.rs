@@ -3,12 +3,11 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::access::Permission;
 use laneway_node::jobs::{JobAction, MatchedJobs};
 use laneway_node::times::Purpose;
 use laneway_wire::workflows as wire;
 
-use super::{filter, params};
+use super::{damage, filter, params};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -19,10 +18,8 @@ pub(crate) async fn count(gateway: Gateway, request: Request) -> Result<Response
     let call = Call::read(gateway, request, &[filter::PARAMETERS, &["cursor"]].concat()).await?;
     let selection = filter::selection(&call, Purpose::Listing).await?;
     let cursor = call.query.text("cursor");
-    Ok(response(
-        call.jobs().match_jobs(selection, None, cursor).await?,
-        0,
-    ))
+    let jobs = call.jobs().match_jobs(selection, None, cursor).await?;
+    Ok(response(jobs, 0, damage::skipped(&call).await?))
 }
 
 pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -45,8 +42,6 @@ async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Re
     };
     let (call, dry_run) = params::read_bulk(gateway, request, &[filter::PARAMETERS, own].concat()).await?;
     let forgets = call.query.strict_flag("forgetMemos")?;
-    // A filter finds jobs as a listing does. A mere sender can cancel only those whose ids it knows.
-    call.caller().check(Permission::Peek)?;
     let selection = filter::selection(&call, Purpose::Action).await?;
     let cursor = call.query.text("cursor");
     let queue = selection.filter.queue.clone().unwrap_or_default();
@@ -56,8 +51,9 @@ async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Re
     };
     jobs.queues()
         .try_for_each(|name| call.caller().check_queue(name))?;
+    let damage = damage::skipped(&call).await?;
     if dry_run || jobs.count == 0 {
-        return Ok(AuditNote::DryRun.on(response(jobs, 0)));
+        return Ok(AuditNote::DryRun.on(response(jobs, 0, damage)));
     }
     if forgets && let Err(error) = call.jobs().forget_memos_of(&jobs).await {
         let detail = " forgetting memos".to_owned();
@@ -77,15 +73,16 @@ async fn act(gateway: Gateway, request: Request, action: JobAction) -> Result<Re
     let result = match changed.await {
         // A refusal is not audited, so what was done before it is reported as a batch of its own. The next
         // request starts at the same place, and gets the error if it lasts.
-        Err(_) if done > 0 => Ok(response(jobs.unfinished(done), done)),
-        result => result.map(|()| response(jobs, done)),
+        Err(_) if done > 0 => Ok(response(jobs.unfinished(done), done, damage)),
+        result => result.map(|()| response(jobs, done, damage)),
     };
     let detail = format!(" changed {done}");
     Ok(AuditNote::Changed { queue, detail }.on_v1_result(result))
 }
 
-fn response(jobs: MatchedJobs, done: u64) -> Response {
+fn response(jobs: MatchedJobs, done: u64, damage: Option<wire::Damage>) -> Response {
     let mut body = wire::MatchedJobs::default();
+    body.damage = damage;
     (body.matched, body.done, body.unsearched) = (jobs.count, done, jobs.unsearched);
     (body.newest_at, body.next_cursor) = (jobs.newest.map(|(time, _)| stamp::micros(time)), jobs.next_cursor);
     json::response(StatusCode::OK, &body)

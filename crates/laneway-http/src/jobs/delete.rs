@@ -7,22 +7,58 @@ use laneway_core::messages::jobs::{RecordFilter, RecordKind};
 use laneway_node::access::Denied;
 use laneway_wire::workflows::DeletedRecords;
 
-use super::params;
+use super::{damage, params};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
+use crate::queues::call::Call;
 
 pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    delete(gateway, request, RecordKind::Job).await
+    let (call, dry_run) = params::read_bulk(gateway, request, &["queue", "olderThan", "damaged"]).await?;
+    if call.query.strict_flag("damaged")? {
+        return drop_damaged(call, dry_run).await;
+    }
+    delete(call, dry_run, RecordKind::Job).await
 }
 
 pub(crate) async fn workflows(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    delete(gateway, request, RecordKind::Workflow).await
+    let (call, dry_run) = params::read_bulk(gateway, request, &["queue", "olderThan"]).await?;
+    delete(call, dry_run, RecordKind::Workflow).await
 }
 
-async fn delete(gateway: Gateway, request: Request, kind: RecordKind) -> Result<Response, ApiError> {
-    let (call, dry_run) = params::read_bulk(gateway, request, &["queue", "olderThan"]).await?;
+async fn drop_damaged(call: Call, dry_run: bool) -> Result<Response, ApiError> {
+    // Nobody can tell the queues or ages of the records in a damaged pack.
+    if let Some(name) = ["queue", "olderThan", "cursor"]
+        .into_iter()
+        .find(|name| call.query.text(name).is_some())
+    {
+        return Err(ApiError::bad_request(format!(
+            "damaged cannot be combined with {name}"
+        )));
+    }
+    if call.caller().has_patterns() {
+        return Err(Denied::Unscoped.into());
+    }
+    let result = call.jobs().drop_damaged(call.caller().project(), dry_run).await;
+    let note = match &result {
+        _ if dry_run => AuditNote::DryRun,
+        result => AuditNote::Changed {
+            queue: String::new(),
+            detail: result.as_ref().map_or_else(
+                |_| String::new(),
+                |(count, _)| format!(" deleted {count} damaged"),
+            ),
+        },
+    };
+    Ok(note.on_v1_result(result.map(|(count, rest)| {
+        let mut body = DeletedRecords::default();
+        (body.deleted, body.dry_run, body.damage) = (count, dry_run, rest.map(damage::view));
+        json::response(StatusCode::OK, &body)
+    })))
+}
+
+async fn delete(call: Call, dry_run: bool, kind: RecordKind) -> Result<Response, ApiError> {
     let queue = params::queue_name(&call).await?;
     // A workflow that used one queue may have used others too.
     if call.caller().has_patterns() && (queue.is_none() || kind == RecordKind::Workflow) {
@@ -46,9 +82,13 @@ async fn delete(gateway: Gateway, request: Request, kind: RecordKind) -> Result<
                 .map_or_else(|_| String::new(), |batch| format!(" deleted {}", batch.count)),
         },
     };
-    Ok(note.on_v1_result(batch.map(|batch| {
-        let mut body = DeletedRecords::default();
-        (body.deleted, body.dry_run, body.next_cursor) = (batch.count, dry_run, batch.next_cursor);
-        json::response(StatusCode::OK, &body)
-    })))
+    let batch = match batch {
+        Ok(batch) => batch,
+        Err(error) => return Ok(note.on_v1_result(Err(error))),
+    };
+    let mut body = DeletedRecords::default();
+    (body.deleted, body.dry_run, body.next_cursor) = (batch.count, dry_run, batch.next_cursor);
+    // The batch is deleted, so a failure here must not hide its count.
+    body.damage = damage::skipped(&call).await.ok().flatten();
+    Ok(note.on(json::response(StatusCode::OK, &body)))
 }

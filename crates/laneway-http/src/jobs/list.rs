@@ -7,7 +7,7 @@ use laneway_node::messages::{NameCounts, Page, Times, Window};
 use laneway_node::times::Purpose;
 use laneway_wire::workflows as wire;
 
-use super::{filter, job, view};
+use super::{damage, filter, job, view};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::queues::call::{Call, PAGING};
@@ -33,7 +33,7 @@ pub(crate) async fn jobs(gateway: Gateway, request: Request) -> Result<Response,
         job
     };
     let mut body = job::page(&call, page, without_log).await;
-    body.unsearched = selected.unsearched;
+    (body.unsearched, body.damage) = (selected.unsearched, damage::skipped(&call).await?);
     Ok(json::response(StatusCode::OK, &body))
 }
 
@@ -53,6 +53,7 @@ pub(crate) async fn states(gateway: Gateway, request: Request) -> Result<Respons
         body.skipped,
     ] = counted.counts;
     (body.next_cursor, body.unsearched) = (counted.next_cursor, counted.unsearched);
+    body.damage = damage::skipped(&call).await?;
     Ok(json::response(StatusCode::OK, &body))
 }
 

@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::messages::jobs::{JobState, JobView};
-use laneway_core::messages::workflows::{When, Workflow, WorkflowId};
+use laneway_core::messages::workflows::{When, Workflow, WorkflowId, WorkflowState};
 use laneway_node::access::Denied;
 use laneway_node::inspect::{Kind, Scope};
 use laneway_node::jobs::workflows::{StepJob, StepRequest, WorkflowRequest, WorkflowStatus};
@@ -18,6 +18,7 @@ use super::{job, params, view};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::gateway::reader::Reader;
 use crate::job_state::job_state;
 use crate::json;
 use crate::queues::call::{Call, NoFields};
@@ -85,6 +86,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
     let readable = items.filter(|status| check_queues(&call, &status.workflow).is_ok());
     let mut body = wire::WorkflowPage::default();
     (body.workflows, body.next_cursor) = (readable.map(view::workflow).collect(), page.next_cursor);
+    body.damage = super::damage::skipped(&call).await?;
     Ok(json::response(StatusCode::OK, &body))
 }
 
@@ -257,8 +259,13 @@ async fn read(call: &Call, id: WorkflowId, wait_seconds: u32) -> Result<Workflow
 /// The workflow, whoever sent it.
 async fn find(call: &Call, id: WorkflowId, wait_seconds: u32) -> Result<WorkflowStatus, ApiError> {
     let (project, stop) = (call.caller().project(), Box::pin(call.gateway.closing()));
+    let reader = Reader::admit_if(wait_seconds > 0, &call.gateway);
+    let wait_seconds = if reader.is_ok() { wait_seconds } else { 0 };
     let status = call.jobs().workflow(project, id, wait_seconds, stop).await?;
     check_queues(call, &status.workflow)?;
+    if status.workflow.state == WorkflowState::Running {
+        reader?;
+    }
     Ok(status)
 }
 

@@ -1,8 +1,9 @@
 //! Listing jobs across all partitions, newest first.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use laneway_core::ids::PartitionId;
+use laneway_core::ids::{Offset, PartitionId};
 use laneway_core::messages::jobs::{JobFilter, JobId, JobKey, Listed, Located, PackQuery};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
@@ -187,19 +188,20 @@ impl ListJobs {
             (jobs, end, scan.filter(|scan| !scan.is_empty()))
         });
         let (mut jobs, end, scan) = listed.await?;
-        let records = jobs
-            .iter_mut()
-            .filter_map(|(_, located)| match located {
-                Located::Record(job) => Some((job.id, &mut job.record)),
-                Located::Legacy(..) => None,
-            })
-            .collect();
+        let mut views = Vec::from_iter(jobs.iter_mut().filter_map(|(_, located)| match located {
+            Located::Record(job) => Some(&mut **job),
+            Located::Legacy(..) => None,
+        }));
+        leader
+            .show_waits_by_clock(Vec::from_iter(views.iter_mut().map(|job| &mut **job)))
+            .await?;
+        let records = views.into_iter().map(|job| (job.id, &mut job.record)).collect();
         leader.join_attempts(records).await?;
         let packed = jobs.iter().filter_map(|(_, located)| match located {
             Located::Legacy(id, frame) => Some((*id, *frame)),
             Located::Record(_) => None,
         });
-        let mut packed = leader.unpack(packed.collect(), keep).await?;
+        let mut packed = leader.unpack_intact(packed.collect(), keep).await?;
         let jobs = jobs.into_iter().filter_map(|(key, located)| {
             let status = match located {
                 Located::Record(job) => JobStatus::without_values(*job),
@@ -215,6 +217,25 @@ impl ListJobs {
         let Some(scan) = scan else { return Ok(in_memory) };
         let on_disk = leader.list_packed(scan, filter, keep).await?;
         Ok(merge(vec![in_memory, on_disk], limit))
+    }
+}
+
+impl Leader<'_> {
+    /// [`Self::unpack`], without the legacy packs that are skipped as damaged.
+    async fn unpack_intact(
+        &self,
+        mut wanted: Vec<(JobId, Offset)>,
+        keep: fn(JobStatus) -> JobStatus,
+    ) -> Result<BTreeMap<JobId, JobStatus>, RequestError> {
+        loop {
+            let (result, before) = (self.unpack(wanted.clone(), keep).await, wanted.len());
+            if result.is_err() && self.skips_damage() {
+                wanted.retain(|(id, frame)| !self.has_damage(id.slot(), [*frame]));
+            }
+            if wanted.len() == before {
+                return result;
+            }
+        }
     }
 }
 

@@ -267,9 +267,9 @@ impl Leader<'_> {
             unread.push(status.job);
         }
         match self.with_values(unread.clone(), u64::MAX, true).await {
-            // A frame was replaced meanwhile. That happens to some of many running jobs at any time, so each
-            // job is read again by itself.
-            Err(error) if error.is(ErrorCode::Retry) => {
+            // A frame is damaged, or was replaced meanwhile. The latter happens to some of many running jobs
+            // at any time, so each job is read again by itself.
+            Err(error) if error.is(ErrorCode::Retry) || unread.iter().any(|job| self.skips_values(job)) => {
                 for (key, job) in keys.into_iter().zip(unread) {
                     let status = self.reread(job).await?;
                     jobs.extend(status.map(|status| (key, status.into())));
@@ -281,9 +281,14 @@ impl Leader<'_> {
         Ok((jobs, end))
     }
 
+    fn skips_values(&self, job: &JobView) -> bool {
+        self.has_damage(job.id.slot(), job.record.frames()) && self.skips_damage()
+    }
+
     /// The job as it was listed, with its present values. `None` if it has been deleted.
     async fn reread(&self, job: JobView) -> Result<Option<JobStatus>, RequestError> {
         let present = match self.with_values(vec![job.clone()], u64::MAX, true).await {
+            Err(_) if self.skips_values(&job) => return Ok(Some(JobStatus::without_values(job))),
             Err(error) if error.is(ErrorCode::Retry) => self.read_latest_job(job.id, false).await?,
             read => read?.pop(),
         };

@@ -2,6 +2,7 @@
 //! The module `jobs` serves the requests that name a job.
 
 pub(crate) mod context;
+pub(crate) mod damage;
 pub(crate) mod declared;
 mod dormant;
 mod edit;

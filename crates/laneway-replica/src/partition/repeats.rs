@@ -15,6 +15,16 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 /// Reads the frame of a record pack, which stays readable for some seconds after the pack is gone. It blocks.
 pub fn read_pack(payloads: &PayloadStore, id: PackId) -> Result<PackFrame, RequestError> {
     let unreadable = |error: &dyn std::fmt::Display| {
+        // The store has logged it.
+        if payloads.is_damaged(value_lane(id.slot), id.frame) {
+            let message = format!(
+                "this request needs a pack of finished jobs that is damaged (slot {}, frame {}); another \
+                 replica takes over within seconds, and if there is none, laneway ctl job delete --damaged \
+                 drops the pack",
+                id.slot.0, id.frame.0
+            );
+            return RequestError::of(ErrorClass::Internal, ErrorCode::Internal, message);
+        }
         tracing::error!(slot = id.slot.0, frame = id.frame.0, %error, "a pack of job records cannot be read");
         let message = "the records of finished jobs cannot be read; see the node's log for the corruption";
         RequestError::of(ErrorClass::Internal, ErrorCode::Internal, message)

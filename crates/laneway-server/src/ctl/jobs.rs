@@ -1,6 +1,7 @@
 //! `laneway ctl job` and `laneway ctl workflow`
 
 mod actions;
+mod damage;
 mod delete;
 mod follow;
 mod holds;
@@ -101,8 +102,12 @@ pub(super) enum JobCommand {
     /// and a job that has a dead letter stays.
     Delete {
         /// Only this job.
-        #[arg(conflicts_with_all = ["queue", "older_than", "dry_run"])]
+        #[arg(conflicts_with_all = ["queue", "older_than", "dry_run", "damaged"])]
         id: Option<String>,
+        /// Only the finished jobs and workflows whose data on disk is damaged. It refuses if the damaged
+        /// partition has another replica.
+        #[arg(long, conflicts_with_all = ["queue", "older_than"])]
+        damaged: bool,
         #[command(flatten)]
         filter: DeleteArgs,
     },
@@ -202,20 +207,13 @@ impl JobCommand {
                     .unique_job(unique_key, group.as_deref())
                     .await?
             }
-            Self::Wake { id, value } => {
-                let mut request = WakeRequest::default();
-                request.signal.clone_from(value);
-                client
-                    .with_request_id(&random_id())
-                    .wake_job(id, &request)
-                    .await?;
-                return shown(json, &serde_json::json!({"woken": true}), |_| {
-                    "woke the job\n".to_owned()
-                });
-            }
+            Self::Wake { id, value } => return wake(client, id, value.clone(), json).await,
             Self::List(args) => return args.run(client, json).await,
             Self::Names { queue, day } => return list::names(client, queue, *day, json).await,
             Self::Delete { id: Some(id), .. } => return delete::one_job(id, client, json, yes).await,
+            Self::Delete { damaged, filter, .. } if *damaged => {
+                return damage::delete(client, filter.dry_run, json, yes).await;
+            }
             Self::Delete { filter, .. } => return filter.run(Kind::Jobs, client, json, yes).await,
             Self::Wait(args) => {
                 let read = |wait| client.job(&args.id, wait);
@@ -236,6 +234,18 @@ impl JobCommand {
     }
 }
 
+async fn wake(client: &Client, id: &str, signal: Option<Box<RawValue>>, json: bool) -> Result<String> {
+    let mut request = WakeRequest::default();
+    request.signal = signal;
+    client
+        .with_request_id(&random_id())
+        .wake_job(id, &request)
+        .await?;
+    shown(json, &serde_json::json!({"woken": true}), |_| {
+        "woke the job\n".to_owned()
+    })
+}
+
 impl WorkflowCommand {
     pub(super) fn changes(&self) -> bool {
         matches!(
@@ -250,7 +260,7 @@ impl WorkflowCommand {
                 let page = client
                     .workflows(*state, paging.limit, paging.cursor.as_deref())
                     .await?;
-                return shown(json, &page, workflow_table);
+                return damage::check(shown(json, &page, workflow_table)?, page.damage.as_ref());
             }
             Self::Jobs {
                 id,

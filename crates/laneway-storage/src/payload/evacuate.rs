@@ -147,7 +147,12 @@ impl PayloadStore {
             }
             // Skip corrupt files: their valid blocks stay readable, and others can still be compacted.
             let damaged = |number| self.shared.damage.contains(&self.path_of(number));
-            let inputs = choose_inputs(&self.index(), file_bytes_max, !maintenance.rows.failed, &damaged);
+            let with_spilled = !maintenance.rows.failed;
+            let salvaged = with_spilled.then(|| self.begin_backlog_salvage()).flatten();
+            let inputs = match salvaged {
+                Some(number) => only_input(&self.index(), number),
+                None => choose_inputs(&self.index(), file_bytes_max, with_spilled, &damaged),
+            };
             let Some(inputs) = inputs else {
                 break;
             };
@@ -421,6 +426,15 @@ struct CompactionInputs {
     slots: Vec<FileSlot>,
     numbers: Vec<u64>,
     spilled: bool,
+}
+
+fn only_input(index: &Index, number: u64) -> Option<CompactionInputs> {
+    let slot = index.slot(FileId::Backlog(number))?;
+    Some(CompactionInputs {
+        slots: vec![slot],
+        numbers: vec![number],
+        spilled: index.file(slot).spilled,
+    })
 }
 
 /// Chooses one mostly dead spilled file, or else the other mostly dead files, or else the small files.

@@ -220,6 +220,11 @@ impl PayloadStore {
         self.read_retrying(span, budget, at_least_one, recent)
             .inspect_err(|_| self.read_failed(span, budget))
             .map_err(|error| self.note_damage(error))
+            .inspect_err(|error| {
+                if span.to == span.from.plus(1) {
+                    self.note_failed_read(span.lane, span.from, error);
+                }
+            })
     }
 
     /// Reads optimistically, and falls back to the maintenance lock.

@@ -1,6 +1,8 @@
 //! Scrubbing reads every backlog file in small steps, to find corruption before a reader needs the data. This
 //! file also records the corrupt files that reads and copies run into.
 
+mod salvage;
+
 use bytes::Bytes;
 
 use super::index::FileId;

@@ -88,20 +88,24 @@ const UNIQUE_KEY: &[Parameter] = &[
     ("uniqueKey", Text, "Required. The key."),
     ("groupId", Text, "The group that the job was sent with, if any."),
 ];
-const DELETION: &[Parameter] = &[
-    (
-        "queue",
-        Text,
-        "Only those that used this queue, which may have been deleted.",
-    ),
-    (
-        "olderThan",
-        Number,
-        "Only those that ended at least this many seconds ago. Default 0.",
-    ),
-    DRY_RUN,
-    CURSOR,
-];
+const USED_QUEUE: Parameter = (
+    "queue",
+    Text,
+    "Only those that used this queue, which may have been deleted.",
+);
+const OLDER_THAN: Parameter = (
+    "olderThan",
+    Number,
+    "Only those that ended at least this many seconds ago. Default 0.",
+);
+const DAMAGED: Parameter = (
+    "damaged",
+    Boolean,
+    "Drops only the finished jobs and workflows whose data on disk is damaged, in one batch. It takes no \
+     filter, and fails with 409 if the damaged partition has another replica.",
+);
+const DELETION: &[Parameter] = &[USED_QUEUE, OLDER_THAN, DRY_RUN, CURSOR];
+const JOB_DELETION: &[Parameter] = &[USED_QUEUE, OLDER_THAN, DAMAGED, DRY_RUN, CURSOR];
 
 #[doc(hidden)]
 #[macro_export]
@@ -127,7 +131,7 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
     delete "/v1/jobs/{id}" => jobs::job::delete, Purge, "jobs",
         doc("Delete a finished job that is in no workflow");
     delete "/v1/jobs" => jobs::delete::jobs, Purge, "jobs",
-        doc("Delete a batch of finished jobs that are in no workflow").query(DELETION).json::<DeletedRecords>();
+        doc("Delete a batch of finished jobs that are in no workflow").query(JOB_DELETION).json::<DeletedRecords>();
     get "/v1/jobs/{id}" => jobs::job::get, JobsRead, "jobs",
         doc("Get a job, or wait for its end").query(&[WAIT]).json::<Job>();
     get "/v1/jobs/{id}/events" => jobs::events::follow, JobsRead, "events",

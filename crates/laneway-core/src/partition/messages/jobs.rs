@@ -6,6 +6,7 @@
 
 pub(super) mod attempts;
 mod counts;
+mod damage;
 mod delete;
 mod dormant;
 mod edit;

@@ -2,11 +2,13 @@
 
 mod actions;
 mod arguments;
+mod damage;
 mod dead;
 mod held;
 mod history;
 mod log;
 mod named;
+mod no_room;
 mod operations;
 mod outcomes;
 mod output;

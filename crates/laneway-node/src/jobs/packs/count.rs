@@ -125,12 +125,17 @@ impl AtLeader for CountJobs {
         } = plan.await?;
         if !cached.is_empty() || !unread.is_empty() {
             let bytes_max = history_bytes_max(replicas.memory()) / replicas.partitions().len().max(1) as u64;
-            let sum = leader.with_packs(move |read| {
+            let sum = leader.with_intact_packs(move |read| {
                 for counts in cached {
                     sums.add(&counts.queues);
                 }
                 for (view, remaining) in unread {
-                    let counts = count_pack(&view, &read(view.id)?, remaining)?;
+                    let frame = read(view.id)?;
+                    // A skipped pack may be readable later, so its counts are not cached.
+                    if frame.entries().next().is_none() {
+                        continue;
+                    }
+                    let counts = count_pack(&view, &frame, remaining)?;
                     sums.add(&counts.queues);
                     cache.lock().insert(view.id, counts, bytes_max);
                 }

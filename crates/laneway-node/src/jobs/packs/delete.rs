@@ -164,7 +164,7 @@ impl Leader<'_> {
         query: PackQuery,
         queue: Option<String>,
     ) -> Result<PackedEntries, RequestError> {
-        let search = self.with_packs(move |read| {
+        let search = self.with_intact_packs(move |read| {
             let (frame, mut entries) = (read(view.id)?, Vec::new());
             for (index, entry) in view.entries(&frame) {
                 if entry.kind != EntryKind::Job || !query.matches(&entry) {

@@ -58,7 +58,7 @@ impl Leader<'_> {
         filter: RecordFilter,
         now: WallTime,
     ) -> Result<(Vec<(u16, u128)>, Sizes), RequestError> {
-        let search = self.with_packs(move |read| {
+        let search = self.with_intact_packs(move |read| {
             let (frame, mut entries, mut sizes) = (read(view.id)?, Vec::new(), Sizes::new());
             for (index, entry) in view
                 .entries(&frame)
@@ -81,7 +81,7 @@ impl Leader<'_> {
         view: PackView,
         workflows: Sizes,
     ) -> Result<(PackedEntries, Sizes), RequestError> {
-        let search = self.with_packs(move |read| {
+        let search = self.with_intact_packs(move |read| {
             let (pack, frame) = (view.id, read(view.id)?);
             let (mut entries, mut found) = (Vec::new(), Sizes::new());
             for (index, entry) in view

@@ -90,7 +90,8 @@ impl Leader<'_> {
         Ok(jobs)
     }
 
-    /// Adds the attempts that are on disk. A record whose frame has been removed meanwhile stays as it is.
+    /// Adds the attempts that are on disk. A record whose frame has been removed meanwhile, or is skipped as
+    /// damaged, stays as it is.
     pub(crate) async fn join_attempts(
         &self,
         mut jobs: Vec<(JobId, &mut JobRecord)>,
@@ -104,11 +105,15 @@ impl Leader<'_> {
         }
         jobs.sort_unstable_by_key(frame_of);
         let frames: Vec<_> = jobs.iter().filter_map(frame_of).collect();
+        let skips = self.skips_damage();
         let found = self.on_disk(move |store| {
             let mut reader = store.reader();
             let mut found = Vec::new();
             for (lane, at) in frames {
-                let frame = reader.read(lane, at, at.plus(1), u64::MAX)?.pop();
+                let frame = match reader.read(lane, at, at.plus(1), u64::MAX) {
+                    Err(_) if skips && store.is_damaged(lane, at) => None,
+                    result => result?.pop(),
+                };
                 found.push(frame.map(|frame| decode(&frame.payload)));
             }
             Ok(found)

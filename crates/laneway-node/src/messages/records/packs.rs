@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use laneway_core::messages::jobs::{
-    JobFilter, JobId, Listed, PackEntry, PackFrame, PackId, PackScan, PackView, ReadPack, find_entry,
+    JobFilter, JobId, Listed, PackEntry, PackFrame, PackId, PackScan, PackView, PackWriter, ReadPack,
+    find_entry,
 };
+use laneway_core::state::value_lane;
 use laneway_replica::partition::read_pack;
 use laneway_storage::codec;
 
@@ -26,6 +28,24 @@ impl Leader<'_> {
     ) -> Result<T, RequestError> {
         self.on_disk(|store| Ok(search(&mut |id| read_pack(store, id))))
             .await?
+    }
+
+    /// Like [`Self::with_packs`], but a pack reads as empty if it is damaged and this leader skips damage.
+    pub(crate) async fn with_intact_packs<T: Send + 'static>(
+        &self,
+        search: impl FnOnce(ReadPack<'_, RequestError>) -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let skips = self.skips_damage();
+        let found = self.on_disk(move |store| {
+            Ok(search(&mut |id| match read_pack(store, id) {
+                Err(_) if skips && store.is_damaged(value_lane(id.slot), id.frame) => {
+                    PackFrame::new(PackWriter::default().finish().0.into())
+                        .map_err(|error| unreadable(&error))
+                }
+                result => result,
+            }))
+        });
+        found.await?
     }
 
     /// [`find_entry`], which takes no turn at the disk if there is nothing to read.
@@ -71,7 +91,7 @@ impl Leader<'_> {
                 && filter.state.is_none_or(|state| state == job.state);
             Ok(matches.then(|| keep(status).into()))
         };
-        self.with_packs(move |read| scan.list(read, decode)).await
+        self.with_intact_packs(move |read| scan.list(read, decode)).await
     }
 }
 

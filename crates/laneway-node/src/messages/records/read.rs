@@ -207,11 +207,23 @@ impl Leader<'_> {
         });
         Ok(match found.await? {
             Err(packs) => self.packed_job(packs, id).await?,
-            Ok(Located::Record(job)) => {
-                let jobs = self.with_attempts(vec![*job]).await?;
-                self.with_values(jobs, u64::MAX, true).await?.pop()
+            Ok(Located::Record(mut job)) => {
+                self.show_waits_by_clock(vec![&mut *job]).await?;
+                let frames = job.record.frames();
+                let found = match self.with_attempts(vec![*job]).await {
+                    Ok(jobs) => self.with_values(jobs, u64::MAX, true).await,
+                    Err(error) => Err(error),
+                };
+                found
+                    .map_err(|error| self.explain_damage(id.slot(), frames, error))?
+                    .pop()
             }
-            Ok(Located::Legacy(id, frame)) => self.unpack(vec![(id, frame)], |all| all).await?.remove(&id),
+            Ok(Located::Legacy(id, frame)) => {
+                let found = self.unpack(vec![(id, frame)], |all| all).await;
+                found
+                    .map_err(|error| self.explain_damage(id.slot(), [frame], error))?
+                    .remove(&id)
+            }
         })
     }
 }

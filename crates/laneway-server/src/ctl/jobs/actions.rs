@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::{Arg, Args};
 use indicatif::ProgressBar;
-use laneway_client::wire::workflows::{JobState, MatchedJobs};
+use laneway_client::wire::workflows::{Damage, JobState, MatchedJobs};
 use laneway_client::{Client, ClientError, JobAction, JobQuery};
 use serde_json::{Value, json};
 
 use super::list::FilterArgs;
-use super::unsearched;
+use super::{damage, unsearched};
 use crate::ctl::retry::retrying;
 use crate::ctl::terminal::{self, Exit};
 use crate::ctl::{fail_after_printing, shown, times};
@@ -53,6 +53,7 @@ struct Total {
     done: u64,
     unsearched: Option<u64>,
     newest_at: Option<String>,
+    damage: Option<Damage>,
     /// A request failed, so `done` may lack some of the jobs that it changed.
     was_interrupted: bool,
 }
@@ -72,7 +73,10 @@ pub(super) async fn count(filter: &FilterArgs, client: &Client, json: bool) -> R
     drop(bar);
     filter.note_if_incomplete(total.unsearched);
     let report = total.add_unsearched_to(json!({"matched": total.matched}));
-    shown(json, &report, |_| format!("{}\n", total.matched))
+    damage::check(
+        shown(json, &report, |_| format!("{}\n", total.matched))?,
+        total.damage.as_ref(),
+    )
 }
 
 impl ActionArgs {
@@ -120,7 +124,7 @@ impl ActionArgs {
         })?;
         match self.filter.incompleteness(total.unsearched) {
             Some(problem) => fail_after_printing(&output, &problem),
-            None => Ok(output),
+            None => damage::check(output, total.damage.as_ref()),
         }
     }
 }
@@ -212,6 +216,7 @@ impl Pass {
             total.done += batch.done;
             total.unsearched = unsearched::add(total.unsearched, batch.unsearched);
             total.newest_at = total.newest_at.or(batch.newest_at);
+            total.damage = batch.damage.or(total.damage);
             bar.set_position(total.matched);
             query.cursor = batch.next_cursor;
             if query.cursor.is_none() {

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use laneway_client::wire::workflows::Damage;
 use laneway_client::{Client, DeleteRecordsQuery};
 use serde_json::json;
 
+use super::damage;
 use crate::ctl::retry::retrying;
 use crate::ctl::{shown, terminal};
 use crate::flags;
@@ -47,16 +49,19 @@ impl DeleteArgs {
             Kind::Workflows => "finished workflow(s)",
         };
         if !self.dry_run && !yes {
-            let count = self.all_batches(kind, client, true).await?;
+            let (count, _) = self.all_batches(kind, client, true).await?;
             terminal::confirm(&format!("Delete {count} {what} with their results?"))?;
         }
-        let count = self.all_batches(kind, client, self.dry_run).await?;
+        let (count, damage) = self.all_batches(kind, client, self.dry_run).await?;
         let verb = if self.dry_run { "would delete" } else { "deleted" };
         let report = json!({"deleted": count, "dryRun": self.dry_run});
-        shown(json, &report, |_| format!("{verb} {count} {what}\n"))
+        damage::check(
+            shown(json, &report, |_| format!("{verb} {count} {what}\n"))?,
+            damage.as_ref(),
+        )
     }
 
-    async fn all_batches(&self, kind: Kind, client: &Client, dry_run: bool) -> Result<u64> {
+    async fn all_batches(&self, kind: Kind, client: &Client, dry_run: bool) -> Result<(u64, Option<Damage>)> {
         let mut query = DeleteRecordsQuery::default();
         (query.queue, query.dry_run) = (self.queue.clone(), dry_run);
         query.older_than = Duration::from_secs(self.older_than.unwrap_or(0).into());
@@ -80,7 +85,7 @@ impl DeleteArgs {
             };
             count += batch.deleted;
             if batch.next_cursor.is_none() {
-                return Ok(count);
+                return Ok((count, batch.damage));
             }
             query.cursor = batch.next_cursor;
         }

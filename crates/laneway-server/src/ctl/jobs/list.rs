@@ -7,7 +7,7 @@ use laneway_client::wire::workflows::{JobNames, JobPage, JobState, JobStates, Pe
 use laneway_client::{Client, JobQuery};
 
 use super::holds::Holds;
-use super::{Paging, more, skip_empty_pages, unsearched};
+use super::{Paging, damage, more, skip_empty_pages, unsearched};
 use crate::ctl::overview::gap_lines;
 use crate::ctl::table::Table;
 use crate::ctl::{shown, terminal, times};
@@ -83,7 +83,10 @@ impl ListArgs {
         .await?;
         self.filter.note_if_incomplete(page.unsearched);
         let holds = Holds::read(client, &page.jobs, json).await;
-        shown(json, &page, |page| job_table(page, &holds))
+        damage::check(
+            shown(json, &page, |page| job_table(page, &holds))?,
+            page.damage.as_ref(),
+        )
     }
 }
 
@@ -117,7 +120,7 @@ pub(super) async fn states(filter: &FilterArgs, client: &Client, json: bool) -> 
             *sum += *count;
         }
         sum.unsearched = unsearched::add(sum.unsearched, batch.unsearched);
-        query.cursor = batch.next_cursor;
+        (query.cursor, sum.damage) = (batch.next_cursor, batch.damage.or(sum.damage));
         if query.cursor.is_none() {
             break;
         }
@@ -127,7 +130,7 @@ pub(super) async fn states(filter: &FilterArgs, client: &Client, json: bool) -> 
     for (state, count) in by_state(&mut sum) {
         table.row([state.to_owned(), count.to_string()]);
     }
-    shown(json, &sum, |_| table.to_string())
+    damage::check(shown(json, &sum, |_| table.to_string())?, sum.damage.as_ref())
 }
 
 fn by_state(counts: &mut JobStates) -> [(&'static str, &mut u64); 7] {

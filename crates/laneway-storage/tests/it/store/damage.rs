@@ -319,6 +319,59 @@ fn damaged_segment_is_not_copied_to_a_file_with_a_good_checksum() {
 }
 
 #[test]
+fn damaged_file_is_salvaged_once_its_lost_messages_are_dead() {
+    for in_wal in [true, false] {
+        let mut world = World::new(OPTIONS);
+        for step in 0..40u8 {
+            let (lane, sizes) = (step % 2, vec![200, 300]);
+            world.run(Op::Push { lane, sizes }).unwrap();
+        }
+        let EntryLocation { segment, body_at, .. } = world.wal.locate(P, 2).unwrap();
+        world.checkpoint(true).unwrap();
+        let (path, at) = if in_wal {
+            (
+                world.wal.segment_path(segment),
+                usize::try_from(body_at).unwrap() + 60,
+            )
+        } else {
+            world.evacuate(false).unwrap();
+            let names = world.vfs.list(Path::new(DIR)).unwrap();
+            (Path::new(DIR).join(&names[0]), 100)
+        };
+        world
+            .vfs
+            .corrupt(&path, at, &[world.vfs.peek(&path, at).unwrap() ^ 1]);
+        assert_eq!(world.store.evacuate(segment).is_err(), in_wal);
+        scrub(&world.store);
+        let lost = world.store.find_damage().unwrap();
+        assert!((1..10).contains(&lost.len()), "{lost:?}");
+
+        world.store.salvage(&lost).unwrap();
+        world.store.compact().unwrap();
+        assert!(!world.store.begin_segment_salvage(segment));
+        assert_eq!(world.store.damaged()[0].file, path);
+
+        let (lane, last) = *lost.last().unwrap();
+        world.store.head_moved(lane, last.plus(1));
+        assert_eq!(world.store.begin_segment_salvage(segment), in_wal);
+        assert!(world.store.evacuate(segment).unwrap().clear);
+        world.store.compact().unwrap();
+        assert_eq!(world.store.damaged(), []);
+        let count = |id: &LaneId| {
+            world
+                .store
+                .read(*id, Offset(0), Offset(40), u64::MAX)
+                .unwrap()
+                .len() as u64
+        };
+        assert_eq!(
+            world.twin.lanes.keys().map(count).sum::<u64>(),
+            80 - last.plus(1).0
+        );
+    }
+}
+
+#[test]
 fn long_entry_damaged_after_a_verification_is_not_copied() {
     let mut world = World::new(OPTIONS);
     // The message is too small a part of its entry for a read to verify it.

@@ -76,7 +76,7 @@ impl MessageTables {
 
     /// A job of a purged or deleted queue has ended, even if no trim has recorded that yet. A job that has
     /// a dead letter stays.
-    fn is_deletable(&self, record: &JobRecord, age_seconds: u32, now: WallTime) -> bool {
+    pub(super) fn is_deletable(&self, record: &JobRecord, age_seconds: u32, now: WallTime) -> bool {
         let is_retired = || {
             record
                 .position
