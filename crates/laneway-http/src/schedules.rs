@@ -21,7 +21,6 @@ const QUEUE_NAME_BYTES_MAX: usize = 80;
 pub(crate) async fn put(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let name = Segments::of(request.uri().path()).get(2);
     let (call, name) = (Call::read(gateway, request, &["keepPaused"]).await?, name?);
-    call.caller().check(Permission::Send)?;
     let spec: wire::ScheduleSpec = call.body()?;
     let caller = call.caller();
     let asks_to_resume = call.query.text("keepPaused").is_some() && !call.query.flag("keepPaused");
@@ -82,7 +81,6 @@ pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Respons
 pub(crate) async fn run(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, name) = read(gateway, request).await?;
     let (caller, schedules) = (call.caller(), call.gateway.node.schedules());
-    caller.check(Permission::Send)?;
     let NoFields {} = call.body()?;
     let run = schedules.run_now((caller.project(), &name), call.idempotency_key()?, allows(caller));
     let (delivered, definition) = run.await?;

@@ -14,6 +14,7 @@ pub(crate) mod listener;
 mod metered;
 pub(crate) mod overflow;
 mod partial;
+mod permissions;
 mod platform;
 mod router;
 mod scope;

@@ -50,6 +50,14 @@ pub(crate) static STS_ACTIONS: [Action; 1] = actions! {
 };
 
 pub(crate) async fn run(action: &'static Action, call: Call, params: Params) -> Result<Value> {
+    if matches!(
+        action.name,
+        "Subscribe" | "Unsubscribe" | "SetSubscriptionAttributes"
+    ) {
+        let is_url = matches!(params.text("Protocol"), Ok(Some("http" | "https")));
+        let needed = crate::access::subscriptions::permissions(is_url);
+        call.caller.check_all(needed.iter().copied())?;
+    }
     action.authorize(&call)?;
     let (audited_as, topic) = match action.name {
         "DeleteTopic" => (AuditAction::Delete, arn::topic(&call, &params)?),

@@ -19,7 +19,7 @@ pub use initial::initial_admin_token;
 pub use laneway_core::access::{ApiKey, ApiKeyId, AuditAction, AuditEvent, AuditFilter, KeySpec};
 pub use laneway_replica::options::MasterKey;
 pub use owner::LaneObject;
-pub use permission::Permission;
+pub use permission::{Missing, Permission};
 pub use principal::{Denied, Principal};
 
 use crate::api::RequestError;

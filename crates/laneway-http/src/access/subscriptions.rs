@@ -4,22 +4,30 @@ use laneway_node::access::{Denied, Permission, Principal};
 use laneway_topics::Endpoint;
 use laneway_webhook::redact_url;
 
-/// The rights needed to make, change or delete a subscription. It reads the topic's messages and writes them
+/// What it takes to make, change or delete a subscription. It reads the topic's messages and writes them
 /// elsewhere.
+pub(crate) fn permissions(is_url: bool) -> &'static [Permission] {
+    use Permission::{QueuesUpdate, Receive, Send, SubscriptionsManage};
+    if is_url {
+        &[QueuesUpdate, Receive, Send, SubscriptionsManage]
+    } else {
+        &[QueuesUpdate, Receive, Send]
+    }
+}
+
+/// Checks those permissions, and the caller's queue patterns.
 pub(crate) fn check_subscription(
     caller: &Principal,
     topic: &str,
     endpoint: &Endpoint,
     dead_letter_queue: Option<&str>,
 ) -> Result<(), Denied> {
-    for permission in [Permission::QueuesUpdate, Permission::Receive, Permission::Send] {
-        caller.check(permission)?;
-    }
+    caller.check_all(permissions(matches!(endpoint, Endpoint::Url(_))).iter().copied())?;
     caller.check_queue(topic)?;
     match endpoint {
         Endpoint::LaneQueue(_) if !caller.in_default_project() => return Err(Denied::Project),
         Endpoint::Queue(name) | Endpoint::LaneQueue(name) => caller.check_queue(name)?,
-        Endpoint::Url(_) => caller.check(Permission::SubscriptionsManage)?,
+        Endpoint::Url(_) => {}
     }
     dead_letter_queue.map_or(Ok(()), |name| caller.check_queue(name))
 }

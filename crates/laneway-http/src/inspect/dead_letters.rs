@@ -177,6 +177,12 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
     Ok(json::response(StatusCode::OK, &body))
 }
 
+/// The permissions that the body of [`replay_one`] asks for.
+pub(crate) fn permissions_of(body: &[u8]) -> Option<Vec<Permission>> {
+    let body: LetterReplay = json::parse(body).ok()?;
+    body.payload.map(|_| vec![Permission::Send])
+}
+
 /// Replays one dead letter of any kind, by its own id, its message's or its job's, perhaps with a new
 /// payload.
 pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

@@ -5,7 +5,6 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::ids::Offset;
-use laneway_node::access::Permission;
 use laneway_node::budget::{reserve_for_listing, reserve_for_payloads};
 use laneway_node::inspect::{Kind, Located, Scope, Selector};
 use laneway_node::messages::ErrorCode;
@@ -120,8 +119,6 @@ pub(crate) async fn resume(gateway: Gateway, request: Request) -> Result<Respons
 
 pub(crate) async fn resume_corrected(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = read_action(gateway, request).await?;
-    // Consumers cannot tell a corrected payload from one that a producer sent.
-    call.caller().check(Permission::Send)?;
     let body: wire::CorrectedPayload = call.body()?;
     if !selector(&call)?.names_message() {
         return Err(ApiError::bad_request(

@@ -100,6 +100,12 @@ fn missing(why: String) -> ApiError {
     ApiError::not_found(message).with_success_key()
 }
 
+/// The permissions that the body of a replay asks for.
+pub(crate) fn permissions_of(body: &[u8]) -> Option<Vec<Permission>> {
+    let (destination, _) = destination(body).ok()?;
+    destination.payload.map(|_| vec![Permission::Send])
+}
+
 /// The answer; `None` = there is no such dead letter.
 async fn replayed(
     gateway: &Gateway,

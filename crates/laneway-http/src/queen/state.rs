@@ -13,6 +13,7 @@ pub(crate) mod timers;
 
 use bytes::Bytes;
 use laneway_core::state::{Action, Key, Operation, Value};
+use laneway_node::access::Permission;
 use laneway_node::state::Listing;
 use laneway_node::transactions::{Aborted, Committed, Fetch, Found, StateOp, StateRequest};
 use laneway_node::{TransactRequest, bounded_json};
@@ -186,4 +187,17 @@ pub(crate) fn fuzz(body: &Bytes) {
     drop(timers::parse(body, None));
     drop(cycle::parse(body, None));
     laneway_core::state::Decimal::parse(&String::from_utf8_lossy(body));
+}
+
+/// The permissions that the body of a KV call asks for.
+pub(crate) fn kv_permissions_of(body: &[u8]) -> Option<Vec<Permission>> {
+    Some(kv::parse(body).ok()?.permissions().collect())
+}
+
+fn permission_for(action: &Action) -> Permission {
+    if action.is_read() {
+        Permission::StateRead
+    } else {
+        Permission::StateWrite
+    }
 }

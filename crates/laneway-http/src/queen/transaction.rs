@@ -140,7 +140,21 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
     ))
 }
 
+/// The permissions that this body asks for.
+pub(crate) fn permissions_of(
+    gateway: &Gateway,
+    parts: &Parts,
+    body: &mut Received,
+) -> Option<Vec<Permission>> {
+    Some(read(gateway, parts, body).ok()?.permissions().collect())
+}
+
 impl Parsed {
+    fn permissions(&self) -> impl Iterator<Item = Permission> {
+        let sends = !self.request.pushes.is_empty() || self.messages.iter().any(MessageOp::is_send);
+        self.riders.permissions().chain(sends.then_some(Permission::Send))
+    }
+
     fn peak(&self, gateway: &Gateway, body_bytes: usize) -> Peak {
         let others = self.request.acks.len() + self.messages.len();
         let mut peak = peak::transaction(gateway, body_bytes, &self.request.pushes, others);
@@ -152,10 +166,9 @@ impl Parsed {
     /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks
     /// and messages.
     async fn admit(&mut self, gateway: &Gateway, parts: &Parts) -> Result<(), ApiError> {
-        let (caller, request) = (gateway.principal(), &mut self.request);
-        if !request.pushes.is_empty() || self.messages.iter().any(MessageOp::is_send) {
-            caller.check(Permission::Send)?;
-        }
+        let caller = gateway.principal();
+        caller.check_all(self.permissions())?;
+        let request = &mut self.request;
         scope::check_pushes(caller, &request.pushes)?;
         if kinds::is_checked(&parts.headers) {
             messages::redirect(

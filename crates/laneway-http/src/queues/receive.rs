@@ -24,6 +24,15 @@ use crate::{json, stamp};
 /// Approximate size of a received message in JSON, without its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 400;
 
+fn settles_nothing(body: &wire::JobReceiveRequest) -> bool {
+    body.ack.is_empty() && body.results.is_empty()
+}
+
+/// The permissions that this body asks for.
+pub(crate) fn permissions_of(body: &[u8]) -> Option<Vec<Permission>> {
+    (!settles_nothing(&json::parse(body).ok()?)).then(|| vec![Permission::Settle])
+}
+
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
     let call = Call::read(gateway, request, &[]).await?;
@@ -45,7 +54,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     } else {
         ReceiveMode::Key(key)
     };
-    let mut received = if body.ack.is_empty() && body.results.is_empty() {
+    let mut received = if settles_nothing(&body) {
         let stop = Box::pin(shutdown);
         call.messages().receive_until(&queue, request, mode, stop).await?
     } else {

@@ -102,7 +102,7 @@ fn record(gateway: &Gateway, label: &'static str, started: Instant, response: Re
     response
 }
 
-async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Response {
+async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> Response {
     // Before authentication, which a cluster that has lost its quorum could not do.
     if let Some(fence) = gateway.node.archive().fence()
         && !essential::passes_fence(route)
@@ -118,7 +118,7 @@ async fn run(gateway: &Gateway, route: &'static Route, request: Request) -> Resp
     {
         return reject(error.into(), request).await;
     }
-    let caller = guard::admit(gateway, route, request.uri(), request.headers()).await;
+    let caller = guard::admit(gateway, route, &mut request).await;
     let gateway = &match caller.and_then(|caller| Ok((caller, essential::admit(route, &request)?))) {
         Ok((caller, is_essential)) => {
             let mut gateway = gateway.for_caller(caller);

@@ -4,13 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, Uri, header};
+use axum::extract::Request;
+use axum::http::{HeaderMap, header};
 pub(crate) use laneway_node::access::Permission;
 use laneway_node::access::{API_KEY_PREFIX, Denied, Principal};
 use laneway_wire::limits::PROJECT_HEADER;
 
 use super::router::Route;
-use super::scope;
+use super::{permissions, scope};
 use crate::browser;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -41,9 +42,9 @@ const SCRAPER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn admit(
     gateway: &Gateway,
     route: &Route,
-    uri: &Uri,
-    headers: &HeaderMap,
+    request: &mut Request,
 ) -> Result<Principal, ApiError> {
+    let (uri, headers) = (request.uri(), request.headers());
     let path = route.operation.path;
     let permission = match path {
         // It names the queues of every project.
@@ -59,7 +60,11 @@ pub(super) async fn admit(
         // A browser never adds a bearer token by itself, so the origin needs no check.
         let token = bearer_token(headers)?;
         let caller = authenticate(gateway, path, token).await?;
-        caller.check(permission)?;
+        let further = route.further_permissions.iter().copied();
+        if let Err(denied) = caller.check_all(further.chain([permission])) {
+            let refusal = permissions::complete_refusal(gateway, route.operation, caller, denied, request);
+            return Err(Box::pin(refusal).await);
+        }
         Box::pin(scope::check_route(gateway, &caller, route, uri)).await?;
         caller
     } else {

@@ -31,6 +31,7 @@ type Handler = fn(Gateway, Request) -> Pin<Box<dyn Future<Output = Result<Respon
 pub(crate) struct Route {
     pub(crate) operation: &'static Operation,
     pub(crate) permission: Permission,
+    pub(super) further_permissions: &'static [Permission],
     /// The `verb` of metrics and log lines.
     pub(crate) label: &'static str,
     pub(super) may_be_partial: bool,
@@ -42,6 +43,7 @@ macro_rules! bind {
         [$(Route {
             operation: operation(stringify!($method), $path),
             permission: Permission::$permission,
+            further_permissions: super::permissions::further(operation(stringify!($method), $path)),
             label: $label,
             may_be_partial: operation(stringify!($method), $path).may_be_partial(),
             handler: |gateway, request| Box::pin(crate::$($handler)::+(gateway, request)),

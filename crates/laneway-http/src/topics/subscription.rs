@@ -9,7 +9,7 @@ use laneway_wire::Given;
 use laneway_wire::topics as wire;
 
 use super::read;
-use crate::access::subscriptions::{check_subscription, visible_url};
+use crate::access::subscriptions::{check_subscription, permissions, visible_url};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -40,6 +40,12 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         status,
         &describe(&call, vec![subscription]).await?[0],
     ))
+}
+
+/// The permissions that this body asks for.
+pub(crate) fn permissions_of(body: &[u8]) -> Option<Vec<laneway_node::access::Permission>> {
+    let body: wire::TopicSubscriptionRequest = json::parse(body).ok()?;
+    Some(permissions(body.url.is_some()).to_vec())
 }
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

@@ -1,5 +1,7 @@
 //! Permissions, their names, and the roles that bundle them.
 
+use std::fmt;
+
 /// The built-in roles. The last two come from Queen.
 pub(super) const ROLES: [&str; 8] = [
     "admin",
@@ -154,14 +156,51 @@ impl Permission {
             },
         }
     }
+}
 
-    /// The roles that have it, for an error message.
-    pub(super) fn roles(self) -> String {
-        let roles: Vec<_> = ROLES
-            .into_iter()
-            .filter(|role| self.is_granted_by(role))
-            .collect();
-        roles.join(", ")
+/// The permissions that a caller lacks for a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Missing(u64);
+
+impl From<Permission> for Missing {
+    fn from(permission: Permission) -> Self {
+        Self(1 << permission as u32)
+    }
+}
+
+impl Missing {
+    pub(super) fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    fn contains(self, permission: Permission) -> bool {
+        self.0 & Self::from(permission).0 != 0
+    }
+
+    /// Leaves out `state.read` beside `state.write`, which grants it.
+    fn listed(self) -> Vec<Permission> {
+        use Permission::{Cluster, DeadLettersDelete, JobsRead, Keys, Routing, StateRead, StateWrite};
+        let all = Permission::SINGLE.into_iter();
+        all.chain([DeadLettersDelete, Routing, JobsRead, Keys, Cluster])
+            .filter(|permission| self.contains(*permission))
+            .filter(|permission| !(*permission == StateRead && self.contains(StateWrite)))
+            .collect()
+    }
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let missing = self.listed();
+        let names = Vec::from_iter(missing.iter().map(|permission| permission.name()));
+        let has_all = |role: &&str| missing.iter().all(|permission| permission.is_granted_by(role));
+        let roles = Vec::from_iter(ROLES.into_iter().filter(has_all)).join(", ");
+        match &names[..] {
+            [first @ .., last] if !first.is_empty() => {
+                write!(f, "the permissions {} and {last}", first.join(", "))?;
+            }
+            _ => write!(f, "the permission {}", names.concat())?,
+        }
+        write!(f, ", which these roles have: {roles}")
     }
 }
 

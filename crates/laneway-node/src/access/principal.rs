@@ -9,14 +9,15 @@ use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
 use super::Permission;
+use super::permission::Missing;
 use crate::quotas::DEFAULT_PROJECT;
 
 /// Why a principal may not do something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denied {
-    #[error("this needs the permission {}, which these roles have: {}", .0.name(), .0.roles())]
-    Role(Permission),
+    #[error("this needs {0}")]
+    Role(Missing),
     /// Does not name the queue, which the caller may know only by an id.
     #[error("the request names a queue or an id outside this key's queue patterns")]
     Queue,
@@ -29,6 +30,17 @@ pub enum Denied {
         Permission::Peek.name()
     )]
     Owner,
+}
+
+impl Denied {
+    /// Joins two lists of missing permissions. Of other reasons it keeps the first.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Role(own), Self::Role(other)) => Self::Role(own.union(other)),
+            _ => self,
+        }
+    }
 }
 
 const ANONYMOUS: &str = "anonymous";
@@ -163,13 +175,19 @@ impl Principal {
         match permission {
             Public => Ok(()),
             _ if !self.0.roles.iter().any(|role| permission.is_granted_by(role)) => {
-                Err(Denied::Role(permission))
+                Err(Denied::Role(Missing::from(permission)))
             }
             // These reveal other queues, or could create a broader key.
             Monitor | Cluster | Audit | Keys | QuotasRead if self.has_patterns() => Err(Denied::Unscoped),
             Monitor | Cluster if !self.in_default_project() => Err(Denied::Project),
             _ => Ok(()),
         }
+    }
+
+    /// Checks all the permissions of a request, so that a refusal names each one that is missing.
+    pub fn check_all(&self, permissions: impl IntoIterator<Item = Permission>) -> Result<(), Denied> {
+        let refusals = permissions.into_iter().filter_map(|it| self.check(it).err());
+        refusals.reduce(Denied::union).map_or(Ok(()), Err)
     }
 
     /// Whether its patterns allow this queue of its project.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::response::Response;
 use laneway_node::PopSource;
-use laneway_node::access::Permission;
 
 use super::{Format, hints_field, lane_source, parse, queue_name, queue_source, respond};
 use crate::error::ApiError;
@@ -29,8 +28,6 @@ async fn ack_and_pop(
     source: fn(&str) -> Result<PopSource, ApiError>,
 ) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
-    let caller = gateway.principal();
-    caller.check(Permission::Settle)?;
     let query = parts.uri.query().unwrap_or_default();
     let mut pop = parse(
         source(parts.uri.path())?,

@@ -48,6 +48,18 @@ pub(super) fn parse(
     Ok((given, pushes))
 }
 
+fn permissions(given: &StreamCycle<'_>) -> impl Iterator<Item = Permission> + use<> {
+    let sends = (!given.push_items.is_empty()).then_some(Permission::Send);
+    sends
+        .into_iter()
+        .chain(given.ack.is_some().then_some(Permission::Settle))
+}
+
+/// The permissions that this body asks for.
+pub(crate) fn permissions_of(body: &Bytes) -> Option<Vec<Permission>> {
+    Some(permissions(&read_body(body).ok()?).collect())
+}
+
 pub(crate) async fn cycle(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (_, mut received) = gateway.receive(request).await?;
     let body = received.bytes.clone();
@@ -62,12 +74,7 @@ pub(crate) async fn cycle(gateway: Gateway, request: Request) -> Result<Response
         find_query(&gateway, caller, &given.query_id).await?,
         lane_id(&given.partition_id)?,
     );
-    if !pushes.is_empty() {
-        caller.check(Permission::Send)?;
-    }
-    if given.ack.is_some() {
-        caller.check(Permission::Settle)?;
-    }
+    caller.check_all(permissions(&given))?;
     scope::check_pushes(caller, &pushes)?;
     scope::check_objects(&gateway, caller, &[LaneObject::Lane(lane)]).await?;
 

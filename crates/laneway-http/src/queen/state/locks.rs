@@ -32,15 +32,20 @@ pub(super) struct LockOp {
     action: Action,
 }
 
+fn permissions(operations: &[LockOp]) -> impl Iterator<Item = Permission> {
+    operations.iter().map(|it| super::permission_for(&it.action))
+}
+
+/// The permissions that this body asks for.
+pub(crate) fn permissions_of(body: &[u8]) -> Option<Vec<Permission>> {
+    Some(permissions(&parse(body).ok()?).collect())
+}
+
 pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (_, received) = gateway.receive(request).await?;
     let (operations, caller) = (parse(&received.bytes)?, gateway.principal());
-    for LockOp { key, action, .. } in &operations {
-        caller.check(if action.is_read() {
-            Permission::StateRead
-        } else {
-            Permission::StateWrite
-        })?;
+    caller.check_all(permissions(&operations))?;
+    for LockOp { key, .. } in &operations {
         caller.check_queue(key.lock().0)?;
     }
     let results = operations

@@ -71,7 +71,14 @@ impl Riders {
         self.timers.iter().filter_map(TimerOp::scheduled_queue).collect()
     }
 
-    /// The inner error says which queue of a position does not exist.
+    pub(in crate::queen) fn permissions(&self) -> impl Iterator<Item = Permission> {
+        let timers = (!self.timers.is_empty()).then_some(Permission::Send);
+        let positions = (!self.positions.is_empty()).then_some(Permission::QueuesUpdate);
+        self.kv.permissions().chain(timers).chain(positions)
+    }
+
+    /// The caller must have the [`Self::permissions`]. The inner error says which queue of a position does
+    /// not exist.
     pub(in crate::queen) async fn admit(
         self,
         gateway: &Gateway,
@@ -82,7 +89,6 @@ impl Riders {
         self.kv.add_to(&mut state);
         let timers = TimerCall::new(gateway, caller, self.timers, &mut state.operations)?;
         for position in &self.positions {
-            caller.check(Permission::QueuesUpdate)?;
             caller.check_queue(&position.queue)?;
         }
         for position in &self.positions {

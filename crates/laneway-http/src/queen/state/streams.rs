@@ -7,7 +7,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use laneway_core::ids::{LaneId, UuidText, parse_uuid};
 use laneway_core::state::{Action, ClaimStatus, StreamScope};
-use laneway_node::access::{Permission, Principal};
+use laneway_node::access::Principal;
 use laneway_node::state::{Query, Registration};
 use laneway_node::transactions::{Aborted, Fetch, Found, StateRequest};
 use laneway_node::{ErrorClass, RequestError};
@@ -321,7 +321,6 @@ pub(crate) async fn claim(gateway: Gateway, request: Request) -> Result<Response
     });
     let given = reading.await?;
     let caller = gateway.principal();
-    caller.check(Permission::Receive)?;
     let query = find_query(&gateway, caller, &given.query_id).await?;
     let group = given
         .consumer_group

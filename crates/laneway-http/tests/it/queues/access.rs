@@ -6,6 +6,8 @@ use laneway_node::test_util::eventually;
 
 use super::*;
 
+mod missing;
+
 /// Creates a key and returns its header line.
 pub(super) async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> String {
     let spec = KeySpec {

@@ -194,13 +194,14 @@ impl KvCall {
         Ok(())
     }
 
+    pub(in crate::queen::state) fn permissions(&self) -> impl Iterator<Item = Permission> {
+        let operations = self.operations.iter().map(StateOp::operation);
+        operations.map(|operation| crate::queen::state::permission_for(&operation.action))
+    }
+
     pub(in crate::queen::state) fn check(&self, caller: &Principal) -> Result<(), Denied> {
-        for Operation { key, action, .. } in self.operations.iter().map(StateOp::operation) {
-            caller.check(if action.is_read() {
-                Permission::StateRead
-            } else {
-                Permission::StateWrite
-            })?;
+        caller.check_all(self.permissions())?;
+        for Operation { key, .. } in self.operations.iter().map(StateOp::operation) {
             check_key(caller, key)?;
         }
         self.steps.iter().try_for_each(|(_, step)| match step {
