@@ -7,14 +7,13 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 
@@ -29,6 +28,8 @@ pub enum Fault {
     Reorder,
     Kill,
     Freeze,
+    /// Happens only on request.
+    CutOff,
 }
 
 impl Fault {
@@ -42,6 +43,7 @@ impl Fault {
             Self::Reorder => "reorder",
             Self::Kill => "kill",
             Self::Freeze => "freeze",
+            Self::CutOff => "cut-off",
         }
     }
 }
@@ -84,6 +86,23 @@ pub enum Call {
     Advance {
         ms: u64,
     },
+    /// Returns the node for an [`Outage`], which is not the caller. Returns none while a node is away.
+    ChooseNode,
+    /// Returns whether the outage was ordered, which it is not while a node is away.
+    BeginOutage(Outage),
+    /// The caller no longer exchanges anything with its peers.
+    IsCutOff,
+    /// Returns whether the ordered outage has taken effect.
+    HasOutageBegun,
+    /// Ends the outage, if there is one. Returns whether all nodes run.
+    EndOutage,
+}
+
+/// A fault that a test has asked for, which lasts until the test ends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outage {
+    pub fault: Fault,
+    pub node: u16,
 }
 
 /// What the controller sends.
@@ -101,6 +120,7 @@ pub struct Settings {
     pub faults: String,
     pub seed: u32,
     pub clock_offset_ms: u64,
+    pub outage: Option<Outage>,
 }
 
 /// The faults of one request.
@@ -131,6 +151,8 @@ pub struct Report {
     pub settings: Settings,
     /// Which faults were left out, and why.
     pub note: Option<String>,
+    /// Names the faults that were asked for and never happened, and what to do. A test then fails.
+    pub missed: Option<String>,
     /// The number of faults since the start.
     pub total: u64,
     /// The latest of them, oldest first.
@@ -143,7 +165,7 @@ type Pending = (Call, oneshot::Sender<Result<Value, String>>);
 #[derive(Debug)]
 pub struct Link {
     calls: mpsc::Sender<Pending>,
-    settings: RwLock<Settings>,
+    settings: watch::Sender<Settings>,
     /// For [`crate::NodeSettings::clock_offset_us`].
     pub clock_offset_us: Arc<AtomicU64>,
     /// Two advances at once would each count the other's time.
@@ -158,7 +180,7 @@ impl Link {
         let (calls, queued) = mpsc::channel(1);
         let link = Arc::new(Self {
             calls,
-            settings: RwLock::default(),
+            settings: watch::Sender::default(),
             clock_offset_us: Arc::default(),
             advancing: tokio::sync::Mutex::default(),
         });
@@ -198,22 +220,26 @@ impl Link {
             Update::Settings(settings) => {
                 let offset_us = settings.clock_offset_ms.saturating_mul(1_000);
                 self.clock_offset_us.store(offset_us, Ordering::Relaxed);
-                *self.settings.write() = settings;
+                self.settings.send_replace(settings);
                 Ok(None)
             }
         }
     }
 
     pub fn settings(&self) -> Settings {
-        self.settings.read().clone()
+        self.settings.borrow().clone()
+    }
+
+    pub fn watch_settings(&self) -> watch::Receiver<Settings> {
+        self.settings.subscribe()
     }
 
     pub fn has_fault(&self, fault: Fault) -> bool {
-        self.settings.read().faults.contains(fault.name())
+        self.settings.borrow().faults.contains(fault.name())
     }
 
     pub fn has_faults(&self) -> bool {
-        !self.settings.read().faults.is_empty()
+        !self.settings.borrow().faults.is_empty()
     }
 
     pub async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, RequestError> {

@@ -2,9 +2,9 @@
 //! parent.
 //!
 //! **Invariants.** Nothing is started, and no file made, while a port is taken. A node that ends is started
-//! again after [`RESTART_PAUSE`], however it ended; the parent ends when all nodes have. A node whose parent
-//! is gone stops by itself: it reads the pipe that is its standard input, and the pipe ends with the parent,
-//! however that died.
+//! again after [`RESTART_PAUSE`], unless a test keeps it down; the parent ends when all nodes have. A node
+//! whose parent is gone stops by itself: it reads the pipe that is its standard input, and the pipe ends with
+//! the parent, however that died.
 //!
 //! What the parent has to say goes to standard output, the nodes' log lines to standard error, each with its
 //! node.
@@ -30,7 +30,7 @@ use crate::logging::{FILTER_VARIABLE, LogFormat, output};
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 pub(crate) use apply::Apply;
 pub(crate) use clock::{describe as describe_offset, refuse_moved_clock};
-use controller::{Controller, FREEZE};
+use controller::{Controller, Order};
 use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
 use plan::{Plan, PlannedNode};
@@ -40,6 +40,7 @@ mod apply;
 mod clock;
 mod controller;
 mod demo;
+mod expected;
 mod faults;
 mod lines;
 mod plan;
@@ -204,7 +205,8 @@ async fn supervise(
             not_ready_while: startup.not_ready_while(),
             phases: phases.clone(),
             hangups: watch_hangups()?,
-            outages: controller.outages(),
+            orders: controller.orders(),
+            is_held: false,
             controller: controller.clone(),
         };
         // The first one here, so that a program that cannot be started is told at once and in order.
@@ -255,7 +257,9 @@ struct Keeper {
     /// The parent's SIGHUPs, which are forwarded to the node.
     hangups: tokio::signal::unix::Signal,
     controller: Controller,
-    outages: broadcast::Receiver<(u16, Fault)>,
+    orders: broadcast::Receiver<(u16, Order)>,
+    /// A test has killed the node, and not yet healed it.
+    is_held: bool,
 }
 
 /// A started process.
@@ -335,10 +339,9 @@ impl Keeper {
         let mut thaw = None;
         loop {
             let ended = tokio::select! {
-                Ok((node, fault)) = self.outages.recv() => {
+                Ok((node, order)) = self.orders.recv() => {
                     if node == self.node.number {
-                        thaw = (fault == Fault::Freeze).then(|| Instant::now() + FREEZE);
-                        send_signal(running.pid, thaw.map_or(Signal::KILL, |_| Signal::STOP));
+                        thaw = self.obey(order, running.pid);
                     }
                     continue;
                 }
@@ -353,31 +356,63 @@ impl Keeper {
                     continue;
                 }
                 phase = told(&mut self.phases) => {
-                    if thaw.is_some() {
-                        send_signal(running.pid, Signal::CONT);
-                    }
+                    // It may be frozen.
+                    send_signal(running.pid, Signal::CONT);
                     return self.stop(running, phase).await;
                 }
             };
             let before = format!("pid {} ended with {ended}", running.pid);
-            let seconds = RESTART_PAUSE.as_secs();
-            say(format_args!(
-                "node {}: {before}; restarting in {seconds} s",
-                self.node.number
-            ));
-            running = loop {
-                tokio::select! {
-                    () = tokio::time::sleep(RESTART_PAUSE) => {}
-                    // The next start reads the files anyway.
-                    _ = self.hangups.recv() => continue,
-                    _ = told(&mut self.phases) => return,
-                }
-                match self.start(false) {
-                    Ok(running) => break running,
-                    Err(error) => say(format_args!("{error:#}; retrying in {seconds} s")),
-                }
+            self.controller.confirm(Fault::Kill, self.node.number);
+            let Some(restarted) = self.restart(&before).await else {
+                return;
             };
+            running = restarted;
             say(format_args!("{} (restarted: {before})", running.started()));
+        }
+    }
+
+    /// Returns when to thaw the process.
+    fn obey(&mut self, order: Order, pid: u32) -> Option<Instant> {
+        self.is_held = matches!(order, Order::Kill { is_held: true });
+        match order {
+            Order::Kill { .. } => send_signal(pid, Signal::KILL),
+            Order::Resume => send_signal(pid, Signal::CONT),
+            Order::Freeze { until } => {
+                send_signal(pid, Signal::STOP);
+                self.controller.confirm(Fault::Freeze, self.node.number);
+                return until.map(Instant::from_std);
+            }
+        }
+        None
+    }
+
+    /// Returns `None` if it is told to stop first.
+    async fn restart(&mut self, ended: &str) -> Option<Running> {
+        let (number, seconds) = (self.node.number, RESTART_PAUSE.as_secs());
+        if self.is_held {
+            say(format_args!(
+                "node {number}: {ended}; restarting when it is healed"
+            ));
+        } else {
+            say(format_args!("node {number}: {ended}; restarting in {seconds} s"));
+        }
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(RESTART_PAUSE), if !self.is_held => {}
+                Ok((node, order)) = self.orders.recv(), if self.is_held => {
+                    self.is_held = node != number || !matches!(order, Order::Resume);
+                    if self.is_held {
+                        continue;
+                    }
+                }
+                // The next start reads the files anyway.
+                _ = self.hangups.recv() => continue,
+                _ = told(&mut self.phases) => return None,
+            }
+            match self.start(false) {
+                Ok(running) => return Some(running),
+                Err(error) => say(format_args!("{error:#}; retrying in {seconds} s")),
+            }
         }
     }
 

@@ -12,6 +12,7 @@ pub mod cli;
 pub mod config;
 pub mod ctl;
 pub mod dev;
+mod dev_transport;
 mod exposure;
 #[cfg(feature = "failpoints")]
 mod failpoint;

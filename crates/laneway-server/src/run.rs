@@ -262,6 +262,12 @@ async fn connect_dev(setup: &mut Setup) -> Result<Option<Arc<Link>>> {
     let link = Link::connect(socket.try_clone()?).await;
     let link = link.context("cannot reach the parent process of `laneway dev`")?;
     setup.node.settings.clock_offset_us = Arc::clone(&link.clock_offset_us);
+    let network = crate::dev_transport::Network::start(Arc::clone(&link), setup.node.node);
+    setup
+        .node
+        .settings
+        .peer_transport
+        .get_or_insert_with(|| Arc::new(network));
     // In a virtual machine, a laptop's sleep looks like a jump of the clock.
     setup.node.settings.follows_clock_jumps = true;
     setup.node.settings.clock_jump_ms_max = DEV_CLOCK_JUMP_MS_MAX;

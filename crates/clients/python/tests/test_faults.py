@@ -23,7 +23,8 @@ DAY = 86_400
 
 @pytest.fixture(scope="module")
 def url():
-    with dev_broker() as url:
+    # Some tests show that a fault does not apply.
+    with dev_broker(require_faults=False) as url:
         yield url
 
 
@@ -338,3 +339,33 @@ def test_it(laneway_broker):
     output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
     assert "faults='slow=1', seed=1: " in output
     assert "slow, queue 'orders', message 'order-1': the response waited" in output
+
+
+def test_a_test_fails_if_its_fault_never_happened(tmp_path):
+    (tmp_path / "test_it.py").write_text(
+        """
+import laneway, pytest
+
+@pytest.mark.laneway(faults="repeat,overload=0.000001")
+def test_without_an_ack(laneway_broker):
+    laneway.Client().lane_queue("orders").send(1)
+
+@pytest.mark.laneway(faults="repeat", require_faults=False)
+def test_allowed(laneway_broker):
+    pass
+"""
+    )
+    command = [sys.executable, "-m", "pytest", "--strict-markers", "-W", "error"]
+    output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+    assert "1 failed, 1 passed in" in output
+    assert "AssertionError: the fault repeat never happened: it needs an ack of a message. Make" in output
+
+
+def test_a_block_fails_if_no_fault_happened():
+    with pytest.raises(AssertionError, match="no fault happened"), dev_broker(faults="all"):
+        pass
+
+
+def test_one_node_has_no_leader_to_lose(url):
+    with pytest.raises(ValueError, match="needs laneway dev --nodes 3"):
+        url.kill_leader()

@@ -36,6 +36,8 @@ export interface BrokerOptions {
   seed?: number;
   /** Runs a cluster of this many processes. */
   nodes?: number;
+  /** Whether `stop` rejects if a fault that was asked for never happened. The default is true. */
+  requireFaults?: boolean;
 }
 
 export interface Broker {
@@ -56,9 +58,12 @@ export interface DevBroker extends TestBroker, DevControls {
 
 /** Runs `test` with a broker of its own. If it throws under faults, the seed and the faults that happened are printed. */
 export async function withBroker<T>(options: BrokerOptions, test: (broker: DevBroker) => T | Promise<T>): Promise<T> {
-  const broker = await startBroker(options);
+  // A check in `stop` would hide the test's own error.
+  const broker = await startBroker({ ...options, requireFaults: false });
   try {
-    return await test(broker);
+    const result = await test(broker);
+    if (options.requireFaults ?? true) await broker.checkFaults();
+    return result;
   } catch (error) {
     const happened = await broker.faults().catch(() => []);
     if (options.faults || happened.length > 0) process.stderr.write(`${await broker.report()}\n`);
@@ -70,8 +75,8 @@ export async function withBroker<T>(options: BrokerOptions, test: (broker: DevBr
 
 /** Starts `laneway dev` on a free port with a temporary directory, and waits until it is ready. It ends with this process at the latest. */
 export async function startBroker(options: BrokerOptions = {}): Promise<DevBroker> {
-  checkOptions('startBroker', options, ['binary', 'timeoutMs', 'redirect', 'faults', 'seed', 'nodes']);
-  const { binary, timeoutMs = 60_000 } = options;
+  checkOptions('startBroker', options, ['binary', 'timeoutMs', 'redirect', 'faults', 'seed', 'nodes', 'requireFaults']);
+  const { binary, timeoutMs = 60_000, requireFaults = true } = options;
   const { program, ifMissing } = findBinary(binary);
   const folder = await mkdtemp(join(tmpdir(), 'laneway-'));
   const logPath = join(folder, 'broker.log');
@@ -127,7 +132,15 @@ export async function startBroker(options: BrokerOptions = {}): Promise<DevBroke
         clients.push(created);
         return created;
       };
-      return { url, urls, client, stop, ...devControls(urls) };
+      const controls = devControls(urls, Boolean(options.faults));
+      const checkAndStop = async (): Promise<void> => {
+        try {
+          if (requireFaults && ended === undefined) await controls.checkFaults();
+        } finally {
+          await stop();
+        }
+      };
+      return { url, urls, client, stop: checkAndStop, ...controls };
     }
     await sleep(25);
   }
@@ -184,8 +197,10 @@ function killGroup({ pid, exitCode, signalCode }: ChildProcess): void {
   }
 }
 
+/** In the order of the nodes' numbers, with which the lines of a cluster begin. */
 function listeningUrls(log: string): string[] {
   const lines = log.split('\n').filter((text) => text.includes('"message":"listening"'));
+  lines.sort();
   const addresses = lines.flatMap((line) => /"address":"([\d.:]+)"/.exec(line)?.[1] ?? []);
   return [...new Set(addresses)].map((address) => `http://${address}`);
 }

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { InvalidRequestError } from 'laneway';
-import { withBroker } from 'laneway/testing';
+import { startBroker, withBroker } from 'laneway/testing';
 
 const DAY_MS = 86_400_000;
 
@@ -39,4 +39,31 @@ test('a test that fails prints the seed and the fault that exposed it', async (t
   });
   await assert.rejects(failing, /it ran twice/);
   assert.match(printed.join(''), /faults: 'repeat=1', seed: 7: 1 happened.*\nrepeat, queue "shop", message "/);
+});
+
+test('a test fails if its fault never happened', async (t) => {
+  t.mock.method(process.stderr, 'write', () => true);
+  const idle = () => {};
+  await assert.rejects(withBroker({ faults: 'repeat' }, idle), /the fault repeat never happened: it needs an ack/);
+  await withBroker({ faults: 'repeat', requireFaults: false }, idle);
+  const broker = await startBroker();
+  await broker.setFaults('all');
+  await assert.rejects(broker.stop(), /no fault happened/);
+  await broker.stop();
+});
+
+test('the leader is killed, frozen and cut off at a chosen moment', async () => {
+  await withBroker({ nodes: 3 }, async (broker) => {
+    const queue = broker.client({ logger: { warn: () => {} } }).messageQueue('orders');
+    await queue.create();
+    await assert.rejects(fetch(`${await broker.killLeader()}/livez`));
+    await queue.send('during');
+    await broker.heal();
+    for (const begin of [broker.freezeLeader, broker.cutOffLeader]) {
+      assert.equal(await begin(), broker.urls[2]);
+      await broker.heal();
+    }
+    const happened = (await broker.faults()).map((event) => event.fault);
+    assert.deepEqual(happened, ['kill', 'freeze', 'cut-off']);
+  });
 });

@@ -32,11 +32,20 @@ use crate::{browser, json, stamp};
 
 const FAULTS_PATH: &str = "/admin/v1/dev/faults";
 const ADVANCE_PATH: &str = "/admin/v1/dev/advance";
+const OUTAGE_PATH: &str = "/admin/v1/dev/outage";
+const HEAL_PATH: &str = "/admin/v1/dev/heal";
 
 const OVERLOAD: &str = "laneway dev injected the fault overload; nothing was done, retry";
 
-static OPERATIONS: LazyLock<[Operation; 3]> = LazyLock::new(|| {
-    [("get", FAULTS_PATH), ("put", FAULTS_PATH), ("post", ADVANCE_PATH)].map(|(method, path)| {
+static OPERATIONS: LazyLock<[Operation; 5]> = LazyLock::new(|| {
+    [
+        ("get", FAULTS_PATH),
+        ("put", FAULTS_PATH),
+        ("post", ADVANCE_PATH),
+        ("post", OUTAGE_PATH),
+        ("post", HEAL_PATH),
+    ]
+    .map(|(method, path)| {
         // Only wire can build one, and the dispatcher reads only these fields.
         let mut operation = laneway_wire::operations()[0];
         (operation.method, operation.path, operation.alias) = (method, path, None);
@@ -44,10 +53,11 @@ static OPERATIONS: LazyLock<[Operation; 3]> = LazyLock::new(|| {
     })
 });
 
-static ROUTES: LazyLock<[Route; 3]> = LazyLock::new(|| {
+static ROUTES: LazyLock<[Route; 5]> = LazyLock::new(|| {
     OPERATIONS.each_ref().map(|operation| Route {
         operation,
         permission: Permission::Cluster,
+        further_permissions: &[],
         label: "cluster",
         may_be_partial: false,
         handler: |gateway, request| Box::pin(control(gateway, request)),
@@ -191,10 +201,28 @@ struct Advance {
     ms: u64,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BeginOutage {
+    fault: Fault,
+}
+
 async fn control(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, body) = gateway.receive(request).await?;
     let link: &Link = gateway.node.dev().expect("only laneway dev has these routes");
     let call = match parts.method.as_str() {
+        "POST" if parts.uri.path() == OUTAGE_PATH => {
+            let BeginOutage { fault } = json::parse(&body.bytes)?;
+            if !matches!(fault, Fault::Kill | Fault::Freeze | Fault::CutOff) {
+                return Err(ApiError::bad_request("fault must be kill, freeze or cut-off"));
+            }
+            let outage = gateway.node.begin_outage(link, fault).await?;
+            return Ok(json::response(StatusCode::OK, &outage));
+        }
+        "POST" if parts.uri.path() == HEAL_PATH => {
+            gateway.node.end_outage(link).await?;
+            Call::Report
+        }
         "POST" => {
             let Advance { ms } = json::parse(&body.bytes)?;
             let now = stamp::millis(gateway.node.advance(link, ms).await?);

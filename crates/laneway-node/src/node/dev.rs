@@ -1,6 +1,7 @@
 //! Carries out the faults of `laneway dev` for every protocol. Each uses only what a client could do too.
 
 pub(crate) mod advance;
+mod outage;
 
 use std::sync::Arc;
 use std::time::Duration;

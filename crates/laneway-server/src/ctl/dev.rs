@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
 use laneway_client::{Client, ClientError};
-use laneway_node::dev::Report;
+use laneway_node::dev::{Outage, Report};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -36,6 +36,14 @@ pub(super) enum DevCommand {
         #[arg(value_name = "DURATION", value_parser = crate::flags::ack_timeout_ms)]
         ms: u64,
     },
+    /// Make one node the leader of all partitions and kill it. It stays down until `heal`.
+    KillLeader,
+    /// Make one node the leader of all partitions and pause its process until `heal`.
+    FreezeLeader,
+    /// Make one node the leader of all partitions and cut it off from the other nodes until `heal`.
+    CutOffLeader,
+    /// Bring that node back, and wait until the cluster has recovered.
+    Heal,
 }
 
 impl DevCommand {
@@ -59,6 +67,10 @@ impl DevCommand {
                 seed,
             } => client.set_dev_faults(faults, *seed).await,
             Self::Advance { ms } => client.advance_dev_clock(*ms).await,
+            Self::KillLeader => client.begin_dev_outage("kill").await,
+            Self::FreezeLeader => client.begin_dev_outage("freeze").await,
+            Self::CutOffLeader => client.begin_dev_outage("cut-off").await,
+            Self::Heal => client.heal_dev_outage().await,
         }
     }
 
@@ -76,11 +88,16 @@ impl DevCommand {
             }
             error => error.into(),
         })?;
-        let text = if let Self::Advance { .. } = self {
-            let offset = crate::dev::describe_offset(response["clockOffsetMs"].as_u64().unwrap_or(0));
-            format!("{offset}, at {}\n", response["now"].as_str().unwrap_or_default())
-        } else {
-            describe(serde_json::from_value(response.clone())?, !self.changes())
+        let text = match self {
+            Self::Advance { .. } => {
+                let offset = crate::dev::describe_offset(response["clockOffsetMs"].as_u64().unwrap_or(0));
+                format!("{offset}, at {}\n", response["now"].as_str().unwrap_or_default())
+            }
+            Self::Faults { .. } => describe(serde_json::from_value(response.clone())?, !self.changes()),
+            Self::KillLeader | Self::FreezeLeader | Self::CutOffLeader => {
+                describe_outage(serde_json::from_value(response.clone())?)
+            }
+            Self::Heal => "all nodes run and are connected\n".to_owned(),
         };
         shown(json, &response, |_| text.clone())
     }
@@ -97,13 +114,27 @@ fn is_outage(error: &ClientError) -> bool {
     }
 }
 
+fn describe_outage(Outage { fault, node }: Outage) -> String {
+    format!(
+        "node {node} has the fault {} until `laneway ctl dev heal`\n",
+        fault.name()
+    )
+}
+
 fn describe(report: Report, with_events: bool) -> String {
     let (faults, seed) = (report.settings.faults, report.settings.seed);
     let mut text = match faults.as_str() {
         "" => format!("faults are off; the seed is {seed}\n"),
         _ => format!("faults are on: --faults {faults} --seed {seed}\n"),
     };
+    text.extend(report.settings.outage.map(describe_outage));
     text.extend(report.note.map(|note| note + "\n"));
+    text.extend(
+        report
+            .missed
+            .filter(|_| with_events)
+            .map(|missed| format!("so far, {missed}\n")),
+    );
     if !with_events || report.events.is_empty() {
         return text;
     }

@@ -10,22 +10,37 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use laneway_node::dev::{Call, Event, Fault, Report, Settings, Update};
+use laneway_node::dev::{Call, Event, Fault, Outage, Report, Settings, Update};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
 use super::clock::Offset;
+use super::expected::Expected;
 use super::faults::{Dice, Faults};
 use super::say;
 
 /// How long a frozen node stays stopped. The others elect new leaders meanwhile.
-pub(super) const FREEZE: Duration = Duration::from_secs(3);
+const FREEZE: Duration = Duration::from_secs(3);
 
 /// How long all nodes run before the next ones are killed or frozen.
 const CALM: Duration = Duration::from_secs(3);
 
 const EVENTS_MAX: usize = 1_000;
+
+/// What the keeper of a node is to do with its process.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Order {
+    /// With `is_held`, it is not started again before [`Self::Resume`].
+    Kill {
+        is_held: bool,
+    },
+    /// Until that time, or until [`Self::Resume`].
+    Freeze {
+        until: Option<Instant>,
+    },
+    Resume,
+}
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -40,7 +55,12 @@ struct State {
     serving: BTreeSet<u16>,
     /// No node is killed or frozen before this time.
     calm_until: Option<Instant>,
-    outages: broadcast::Sender<(u16, Fault)>,
+    /// The end of the last random freeze.
+    frozen_until: Option<Instant>,
+    /// The outage that a test has asked for, and whether it has taken effect.
+    outage: Option<(Outage, bool)>,
+    orders: broadcast::Sender<(u16, Order)>,
+    expected: Expected,
     events: VecDeque<Event>,
     total: u64,
 }
@@ -50,6 +70,8 @@ impl Controller {
     pub(crate) fn new(faults: Option<&str>, seed: Option<u32>, dirs: Vec<PathBuf>) -> Result<Self> {
         let faults = Faults::parse(faults.unwrap_or_default(), dirs.len()).map_err(|why| anyhow!(why))?;
         let random = u32::try_from(RandomState::new().hash_one(()) % 1_000_000)?;
+        let mut expected = Expected::default();
+        expected.add(&faults);
         Ok(Self(Arc::new(Mutex::new(State {
             dice: Dice::new(faults, seed.unwrap_or(random)),
             nodes: dirs.len(),
@@ -57,7 +79,10 @@ impl Controller {
             links: BTreeMap::new(),
             serving: BTreeSet::new(),
             calm_until: None,
-            outages: broadcast::Sender::new(16),
+            frozen_until: None,
+            outage: None,
+            orders: broadcast::Sender::new(16),
+            expected,
             events: VecDeque::new(),
             total: 0,
         }))))
@@ -78,9 +103,18 @@ impl Controller {
         }
     }
 
-    /// The nodes to kill or freeze.
-    pub(super) fn outages(&self) -> broadcast::Receiver<(u16, Fault)> {
-        self.0.lock().outages.subscribe()
+    /// The orders for the keepers, each with its node.
+    pub(super) fn orders(&self) -> broadcast::Receiver<(u16, Order)> {
+        self.0.lock().orders.subscribe()
+    }
+
+    /// Notes that a node's process has ended or was frozen.
+    pub(super) fn confirm(&self, fault: Fault, node: u16) {
+        let mut state = self.0.lock();
+        if fault == Fault::Kill {
+            state.serving.remove(&node);
+        }
+        state.confirm(Outage { fault, node });
     }
 
     /// Returns the node's end of a new link.
@@ -123,7 +157,7 @@ impl State {
             Call::Decide { queue, kind, acks } => {
                 let (decision, outage) = self.dice.decide(&queue, kind, &acks);
                 if let Some((fault, number)) = outage {
-                    self.begin_outage(fault, number as usize, queue);
+                    self.begin_random_outage(fault, number as usize, queue);
                 }
                 return Ok(json!(decision));
             }
@@ -131,10 +165,9 @@ impl State {
             Call::Record(event) => self.record(event),
             Call::Report => return Ok(json!(self.report())),
             Call::SetFaults { faults, seed } => {
-                self.dice = Dice::new(
-                    Faults::parse(&faults, self.nodes)?,
-                    seed.unwrap_or(self.dice.seed),
-                );
+                let faults = Faults::parse(&faults, self.nodes)?;
+                self.expected.add(&faults);
+                self.dice = Dice::new(faults, seed.unwrap_or(self.dice.seed));
                 self.publish();
                 return Ok(json!(self.report()));
             }
@@ -142,24 +175,113 @@ impl State {
                 self.offset.advance(ms)?;
                 self.publish();
             }
+            Call::ChooseNode => return Ok(json!(self.choose_node(node)?)),
+            Call::BeginOutage(outage) => {
+                let may_begin = self.choose_node(node)?.is_some();
+                if may_begin {
+                    self.begin_outage(outage);
+                }
+                return Ok(json!(may_begin));
+            }
+            Call::IsCutOff => self.confirm(Outage {
+                fault: Fault::CutOff,
+                node,
+            }),
+            Call::HasOutageBegun => return Ok(json!(self.outage.is_none_or(|(_, has_begun)| has_begun))),
+            Call::EndOutage => {
+                self.end_outage();
+                return Ok(json!(self.are_all_running()));
+            }
         }
         Ok(Value::Null)
     }
 
-    /// Kills or freezes a minority, unless the cluster is still recovering from the last time.
-    fn begin_outage(&mut self, fault: Fault, number: usize, queue: String) {
-        if self.serving.len() < self.nodes || self.calm_until > Some(Instant::now()) {
+    fn are_all_running(&self) -> bool {
+        self.serving.len() == self.nodes && self.frozen_until <= Some(Instant::now())
+    }
+
+    /// Also holds off random outages, which together with the chosen one could take the majority.
+    fn choose_node(&mut self, caller: u16) -> Result<Option<u16>, String> {
+        if self.nodes < 3 {
+            return Err("a fault of the leader needs laneway dev --nodes 3 or more".to_owned());
+        }
+        if let Some((Outage { fault, node }, _)) = self.outage {
+            return Err(format!(
+                "node {node} still has the fault {}: heal it first",
+                fault.name()
+            ));
+        }
+        self.stay_calm();
+        // Never the first node, through which tests and `ctl` control the others.
+        let other = self.serving.iter().copied().rfind(|node| *node != caller);
+        Ok(other.filter(|_| self.are_all_running()))
+    }
+
+    fn stay_calm(&mut self) {
+        self.calm_until = self.calm_until.max(Some(Instant::now() + CALM));
+    }
+
+    fn begin_outage(&mut self, outage: Outage) {
+        self.outage = Some((outage, false));
+        self.publish();
+        let order = match outage.fault {
+            Fault::Kill => Order::Kill { is_held: true },
+            Fault::Freeze => Order::Freeze { until: None },
+            // The node cuts itself off when it gets the settings.
+            _ => return,
+        };
+        let _ = self.orders.send((outage.node, order));
+    }
+
+    fn confirm(&mut self, outage: Outage) {
+        if self.outage != Some((outage, false)) {
             return;
         }
-        self.calm_until = Some(Instant::now() + FREEZE + CALM);
+        self.outage = Some((outage, true));
+        let Outage { fault, node } = outage;
+        let detail = format!("node {node} got it on request, as the leader");
+        say(format_args!("fault {}: {detail}", fault.name()));
+        self.record(Event {
+            fault,
+            queue: String::new(),
+            message: None,
+            detail,
+        });
+    }
+
+    fn end_outage(&mut self) {
+        if let Some((Outage { fault, node }, _)) = self.outage.take() {
+            say(format_args!("fault {}: node {node} is healed", fault.name()));
+            let _ = self.orders.send((node, Order::Resume));
+            self.stay_calm();
+            self.publish();
+        }
+    }
+
+    /// Kills or freezes a minority, unless the cluster is still recovering from the last time.
+    fn begin_random_outage(&mut self, fault: Fault, number: usize, queue: String) {
+        let now = Instant::now();
+        if self.outage.is_some() || !self.are_all_running() || self.calm_until > Some(now) {
+            return;
+        }
+        self.calm_until = Some(now + FREEZE + CALM);
+        self.frozen_until = (fault == Fault::Freeze).then_some(now + FREEZE);
         let count = 1 + number / self.nodes % ((self.nodes - 1) / 2);
         let victims = self.serving.iter().cycle().skip(number % self.nodes).take(count);
         for node in victims.copied().collect::<Vec<_>>() {
-            let _ = self.outages.send((node, fault));
-            let detail = match fault {
-                Fault::Kill => format!("node {node} was killed"),
-                _ => format!("node {node} was paused for {} s", FREEZE.as_secs()),
+            let (order, detail) = if fault == Fault::Kill {
+                self.serving.remove(&node);
+                (Order::Kill { is_held: false }, format!("node {node} was killed"))
+            } else {
+                let detail = format!("node {node} was paused for {} s", FREEZE.as_secs());
+                (
+                    Order::Freeze {
+                        until: self.frozen_until,
+                    },
+                    detail,
+                )
             };
+            let _ = self.orders.send((node, order));
             say(format_args!(
                 "fault {}: {detail}, at a request on queue {queue:?}",
                 fault.name()
@@ -174,6 +296,8 @@ impl State {
     }
 
     fn record(&mut self, event: Event) {
+        self.dice.note(event.fault);
+        self.expected.note(event.fault);
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }
@@ -191,6 +315,7 @@ impl State {
             faults: self.dice.faults.to_string(),
             seed: self.dice.seed,
             clock_offset_ms: self.offset.ms(),
+            outage: self.outage.map(|(outage, _)| outage),
         }
     }
 
@@ -198,6 +323,7 @@ impl State {
         Report {
             settings: self.settings(),
             note: self.dice.faults.note.clone(),
+            missed: self.expected.missed(),
             total: self.total,
             events: self.events.iter().cloned().collect(),
         }

@@ -1,7 +1,8 @@
-//! Which faults are on, and which of them a request gets. A decision depends only on the seed and on the
-//! requests before it on the same queue.
+//! Which faults are on, and which of them a request gets. Each fault takes its first chance, so that a short
+//! test gets it with every seed. From then on, a decision depends only on the seed and on the requests before
+//! it on the same queue.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 
 use laneway_node::dev::{Decision, Fault, RequestKind};
@@ -33,6 +34,8 @@ const MESSAGES_MAX: usize = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     shares: BTreeMap<Fault, f64>,
+    /// Those that are on by their own name, and not only through `all`.
+    pub(super) named: BTreeSet<Fault>,
     /// Says what `all` left out.
     pub(super) note: Option<String>,
 }
@@ -61,6 +64,7 @@ impl Faults {
                 }
                 (_, Some(fault)) if is_possible(&fault) || share == 0.0 => {
                     faults.shares.insert(fault, share);
+                    faults.named.insert(fault);
                 }
                 (_, Some(_)) => return Err(format!("the fault {word} needs laneway dev --nodes 3 or more")),
                 (_, None) => {
@@ -72,7 +76,12 @@ impl Faults {
             }
         }
         faults.shares.retain(|_, share| *share > 0.0);
+        faults.named.retain(|fault| faults.shares.contains_key(fault));
         Ok(faults)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.shares.is_empty()
     }
 }
 
@@ -103,6 +112,7 @@ enum Counter {
 pub(super) struct Dice {
     pub(super) faults: Faults,
     pub(super) seed: u32,
+    happened: BTreeSet<Fault>,
     positions: BTreeMap<(String, Counter), u64>,
     /// The keys of the messages that have had their first ack.
     acked: HashSet<u64>,
@@ -119,6 +129,11 @@ impl Dice {
         }
     }
 
+    /// A fault that was decided may still not happen, such as a `reorder` with only one message.
+    pub(super) fn note(&mut self, happened: Fault) {
+        self.happened.insert(happened);
+    }
+
     /// Also returns `kill` or `freeze`, with a random number that chooses the nodes.
     pub(super) fn decide(
         &mut self,
@@ -128,7 +143,12 @@ impl Dice {
     ) -> (Decision, Option<(Fault, u32)>) {
         let position = self.next_position(queue, Counter::Requests(kind));
         let roll = |fault| self.roll(fault, kind, position);
-        let outage = OUTAGES.into_iter().find_map(|fault| Some((fault, roll(fault)?)));
+        let outages = OUTAGES
+            .into_iter()
+            .filter_map(|fault| Some((fault, roll(fault)?)));
+        // Only one can begin, and `all` must not take the turn of one that was named.
+        let outage =
+            outages.min_by_key(|(it, _)| (self.happened.contains(it), !self.faults.named.contains(it)));
         let mut decision = Decision {
             overload: roll(Fault::Overload).map(|number| if number.is_multiple_of(2) { 429 } else { 503 }),
             ..Decision::default()
@@ -189,7 +209,8 @@ impl Dice {
         let subject = format!("{} {kind:?} {position}", fault.name());
         let hash = xxh3_64_with_seed(subject.as_bytes(), self.seed.into());
         let [high, low] = [hash >> 32, hash & 0xffff_ffff].map(|half| u32::try_from(half).unwrap_or(0));
-        (f64::from(high) < self.faults.shares.get(&fault)? * 2_f64.powi(32)).then_some(low)
+        let is_drawn = f64::from(high) < self.faults.shares.get(&fault)? * 2_f64.powi(32);
+        (is_drawn || !self.happened.contains(&fault)).then_some(low)
     }
 }
 
@@ -215,9 +236,26 @@ mod tests {
     }
 
     #[test]
+    fn every_seed_gives_each_fault_its_first_chance() {
+        for seed in 0..100 {
+            let mut dice = Dice::new(Faults::parse("all=0.000001,freeze=0.000001", 3).unwrap(), seed);
+            let (decision, outage) = dice.decide("q", RequestKind::Ack, &[1]);
+            assert!(decision.overload.is_some());
+            assert_eq!(outage.unwrap().0, Fault::Freeze);
+            dice.note(Fault::Overload);
+            dice.note(Fault::Freeze);
+            let (decision, outage) = dice.decide("q", RequestKind::Ack, &[1]);
+            assert!(decision.loses_response && decision.delay_ms.is_some());
+            assert_eq!((decision.repeats, outage.unwrap().0), (vec![0], Fault::Kill));
+        }
+    }
+
+    #[test]
     fn shares_hold_and_other_requests_change_nothing() {
         let sends = |with_others: bool| {
             let mut dice = Dice::new(Faults::parse("overload=0.25,slow", 1).unwrap(), 7);
+            dice.note(Fault::Overload);
+            dice.note(Fault::Slow);
             let send = |_| {
                 if with_others {
                     dice.decide("q", RequestKind::Receive, &[]);

@@ -35,6 +35,35 @@ class DevBroker(str):
         self._request("PUT", _FAULTS_PATH, {"faults": faults, "seed": seed})
         self.has_had_faults = True
 
+    def kill_leader(self) -> str:
+        """Makes one node the leader of all partitions, kills it, and returns its URL. It needs `nodes=3`.
+
+        That node is never the one at this broker's own URL, and stays down until `heal`.
+        """
+        return self._begin_outage("kill")
+
+    def freeze_leader(self) -> str:
+        """Like `kill_leader`, but it pauses the process, so its connections stay open and silent."""
+        return self._begin_outage("freeze")
+
+    def cut_off_leader(self) -> str:
+        """Like `kill_leader`, but the node only loses the other nodes. Clients still reach it."""
+        return self._begin_outage("cut-off")
+
+    def heal(self) -> None:
+        """Brings that node back, and returns once the cluster has recovered."""
+        self._request("POST", "/admin/v1/dev/heal", {})
+
+    def _begin_outage(self, fault: str) -> str:
+        node: int = self._request("POST", "/admin/v1/dev/outage", {"fault": fault})["node"]
+        self.has_had_faults = True
+        return self.urls[node - 1]
+
+    def check_faults(self) -> None:
+        """Raises `AssertionError` if a fault that was asked for never happened. The fixtures call this."""
+        if self.has_had_faults and (missed := self._request("GET", _FAULTS_PATH).get("missed")):
+            raise AssertionError(f"{missed} To allow this, pass require_faults=False.")
+
     def faults(self) -> list[dict[str, Any]]:
         """The latest 1,000 faults that happened, each with its `fault`, `queue`, `message` and `detail`."""
         return list(self._request("GET", _FAULTS_PATH)["events"])

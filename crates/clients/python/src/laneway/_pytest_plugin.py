@@ -9,7 +9,23 @@ from .testing import DevBroker, SentMessage, dev_broker, inline, redirect
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "laneway(faults, seed, nodes): options of the test's Laneway broker")
+    mark = "laneway(faults, seed, nodes, require_faults): options of the test's Laneway broker"
+    config.addinivalue_line("markers", mark)
+
+
+def _options(item: pytest.Item) -> dict[str, Any]:
+    mark = item.get_closest_marker("laneway")
+    if mark and mark.args:
+        raise TypeError('the mark takes only keywords, as in laneway(faults="all", seed=7)')
+    return dict(mark.kwargs) if mark else {}
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Follows a test that has passed. In the fixture's teardown, the test would still count as passed."""
+    broker = getattr(item, "funcargs", {}).get("laneway_url")
+    if isinstance(broker, DevBroker) and _options(item).get("require_faults", True):
+        broker.check_faults()
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -23,10 +39,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 @pytest.fixture
 def laneway_url(request: pytest.FixtureRequest) -> Iterator[DevBroker]:
     """The URL of an empty Laneway broker that runs for this test alone. The mark `laneway` adds faults."""
-    mark = request.node.get_closest_marker("laneway")
-    if mark and mark.args:
-        raise TypeError('the mark takes only keywords, as in laneway(faults="all", seed=7)')
-    with dev_broker(**(mark.kwargs if mark else {})) as url:
+    options: dict[str, Any] = {**_options(request.node), "require_faults": False}
+    with dev_broker(**options) as url:
         yield url
 
 

@@ -171,12 +171,14 @@ def dev_broker(
     faults: str | None = None,
     seed: int | None = None,
     nodes: int | None = None,
+    require_faults: bool = True,
 ) -> Iterator[DevBroker]:
     """Runs `laneway dev` on a free port with a temporary directory, and yields its URL.
 
     `binary` defaults to `LANEWAY_BINARY`, then to `laneway` on the path, and then to that of the package
-    `laneway-server`. The other arguments are the flags of `laneway dev`. If the block raises an error under
-    faults, the seed and the faults that happened are printed.
+    `laneway-server`. `faults`, `seed` and `nodes` are the flags of `laneway dev`. If the block raises an
+    error under faults, the seed and the faults that happened are printed. With `require_faults`, a block that
+    ends without a fault that it asked for raises `AssertionError`.
     """
     options = {"faults": faults, "seed": seed, "nodes": nodes}
     flags = [f"--{name}={value}" for name, value in options.items() if value is not None]
@@ -202,6 +204,8 @@ def dev_broker(
             broker.has_had_faults = bool(faults)
             with _reporting(broker):
                 yield broker
+                if require_faults:
+                    broker.check_faults()
         finally:
             # A launcher, such as that of the npm package, cannot pass SIGKILL on to its broker.
             process.terminate()

@@ -24,6 +24,19 @@ export interface DevControls {
   advance(ms: number): Promise<void>;
   /** Replaces the faults, with a list such as `repeat=1,slow`, `all` or `none`. */
   setFaults(faults: string, options?: { seed?: number }): Promise<void>;
+  /**
+   * Makes one node the leader of all partitions, kills it, and resolves to its URL. It needs `nodes: 3`.
+   * That node is never the one at the broker's `url`, and stays down until `heal`.
+   */
+  killLeader(): Promise<string>;
+  /** Like `killLeader`, but it pauses the process, so its connections stay open and silent. */
+  freezeLeader(): Promise<string>;
+  /** Like `killLeader`, but the node only loses the other nodes. Clients still reach it. */
+  cutOffLeader(): Promise<string>;
+  /** Brings that node back, and resolves once the cluster has recovered. */
+  heal(): Promise<void>;
+  /** Rejects if a fault that was asked for never happened. `stop` calls this. */
+  checkFaults(): Promise<void>;
   /** The latest 1,000 faults that happened. */
   faults(): Promise<FaultEvent[]>;
   /** The seed and the latest faults, as a failed test prints them. */
@@ -33,11 +46,18 @@ export interface DevControls {
 interface Report {
   faults: string;
   seed: number;
+  missed?: string | null;
   total: number;
   events: FaultEvent[];
 }
 
-export function devControls(urls: readonly string[]): DevControls {
+/** `urls` are in the order of the nodes' numbers. */
+export function devControls(urls: readonly string[], startsWithFaults: boolean): DevControls {
+  let hasHadFaults = startsWithFaults;
+  const beginOutage = async (fault: string): Promise<string> => {
+    const { node } = (await call(urls, 'POST', '/admin/v1/dev/outage', { fault })) as { node: number };
+    return urls[node - 1] as string;
+  };
   const list = async (): Promise<Report> => (await call(urls, 'GET', FAULTS_PATH)) as Report;
   return {
     async advance(ms) {
@@ -45,6 +65,17 @@ export function devControls(urls: readonly string[]): DevControls {
     },
     async setFaults(faults, { seed } = {}) {
       await call(urls, 'PUT', FAULTS_PATH, { faults, seed });
+      hasHadFaults = true;
+    },
+    killLeader: () => beginOutage('kill'),
+    freezeLeader: () => beginOutage('freeze'),
+    cutOffLeader: () => beginOutage('cut-off'),
+    async heal() {
+      await call(urls, 'POST', '/admin/v1/dev/heal', {});
+    },
+    async checkFaults() {
+      const missed = hasHadFaults && (await list()).missed;
+      if (missed) throw new Error(`${missed} To allow this, pass requireFaults: false.`);
     },
     faults: async () => (await list()).events,
     report: () => list().then(describe, (error: unknown) => `cannot list the broker's faults: ${textOf(error)}`),
