@@ -246,7 +246,7 @@ pub struct QueueCounts {
     pub delayed: u64,
     /// Messages from this queue that are in its dead-letter queue.
     pub dead_lettered: u64,
-    /// Age of the oldest visible message; 0 if there is none.
+    /// Age of the oldest visible message that no limit or pause of its group holds back; 0 if there is none.
     pub oldest_visible_age_ms: u64,
 }
 

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{items, output, text};
 use crate::repo::{self, say};
 
 pub(super) const DIR: &str = "cluster-config/monitoring";
+const MANUAL_TEST: &str = "production-alert.test.yaml";
 const RUNBOOKS: &str = "docs/operations.md";
 
 pub(super) fn lint(scratch: &Path) -> Result<()> {
@@ -35,11 +36,25 @@ pub(super) fn lint(scratch: &Path) -> Result<()> {
         ("check config --syntax-only", dir.join("prometheus-tls.yaml")),
         ("test rules", dir.join("alerts.test.yaml")),
         ("test rules", dir.join("slow-alerts.test.yaml")),
+        ("test rules", copy_manual_alert(scratch)?),
         ("check rules", queries),
     ] {
         output(repo::command("promtool").args(args.split(' ')).arg(file))?;
     }
     Ok(())
+}
+
+/// Puts the rule that the manual shows beside a copy of its test, and returns the path of that.
+fn copy_manual_alert(scratch: &Path) -> Result<PathBuf> {
+    let page = repo::read(Path::new("docs/production.md"))?;
+    let rule = page
+        .split_once("cat > alert.yaml <<'END'\n")
+        .and_then(|(_, rest)| rest.split_once("END\n"));
+    let (rule, _) = rule.context("docs/production.md writes no alert.yaml")?;
+    fs::write(scratch.join("alert.yaml"), rule)?;
+    let test = scratch.join(MANUAL_TEST);
+    fs::write(&test, repo::read(&Path::new(DIR).join(MANUAL_TEST))?)?;
+    Ok(test)
 }
 
 /// Every alert must link to a runbook of its name, and every runbook must have its alert.

@@ -241,13 +241,11 @@ impl MessageTables {
             .map(move |record| MessageView::of(from.lane, record))
     }
 
-    /// The first visible message of each ready lane, starting with the lane that has waited longest. The
-    /// lanes that a per-key limit holds back follow.
+    /// The first visible message of each ready lane, starting with the lane that has waited longest. A lane
+    /// that its key's limit or pause holds back is not ready, because it waits for no consumer.
     pub fn visible_heads(&self, queue: QueueId) -> impl Iterator<Item = MessageView<'_>> {
         self.index.queues.get(&queue).into_iter().flat_map(move |index| {
-            let held = index.keys.iter().flat_map(|keys| keys.held_lanes());
-            let lanes = index.ready.iter().map(|(_, lane)| *lane).chain(held);
-            lanes.map(move |lane| {
+            index.ready.iter().map(move |&(_, lane)| {
                 let unread = Position {
                     lane,
                     offset: self.lanes[&lane].next,

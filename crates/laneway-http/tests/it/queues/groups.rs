@@ -169,3 +169,31 @@ async fn refusals_say_what_is_wrong() {
     act(broker, "resume", json!({"groupId": "0"})).await;
     act(broker, "pause", named).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_wait_for_a_consumer_counts_as_the_oldest_visible_age() {
+    let broker = &Broker::start().await;
+    create(
+        broker,
+        json!({"name": "q", "limits": {"perKey": {"maxInFlight": 1}}}),
+    )
+    .await;
+    act(broker, "pause", json!({"groupId": "paused"})).await;
+    let rate = json!({"count": 1, "per": "1m"});
+    act(broker, "limit", json!({"groupId": "rated", "rate": rate})).await;
+    for group in ["full", "paused", "rated"] {
+        fill(broker, group, 5).await;
+    }
+    while receive(broker, "q").await != json!([]) {}
+    let age = async || {
+        let page = broker.get("/metrics/detailed").await.body;
+        let series = r#"laneway_message_queue_oldest_visible_seconds{project="default",queue="q"} "#;
+        let value = page.lines().find_map(|line| line.strip_prefix(series));
+        value.unwrap().parse::<u64>().unwrap()
+    };
+    tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+    assert_eq!(age().await, 0);
+    // The rate allows another message, and no consumer takes it.
+    tokio::time::sleep(std::time::Duration::from_secs(40)).await;
+    laneway_node::test_util::eventually(async || (age().await >= 50).then_some(())).await;
+}

@@ -274,8 +274,6 @@ async fn throttled_key_is_named_and_delays_no_other() {
         column(&peek(broker, "q").await, "/waitingFor"),
         json!([null, "keyMaxInFlight", null])
     );
-    let is_aged = |queue: &Value| queue["approximate"]["oldestVisibleAgeMs"].as_u64() > Some(0);
-    broker.until("/v1/queues/q", is_aged).await;
     let series = r#"laneway_throttled_seconds_total{project="default",queue="q",limit="keyMaxInFlight"} "#;
     eventually(async || {
         let page = broker.get("/metrics/prometheus").await.body;

@@ -131,11 +131,6 @@ impl KeyIndex {
         }
     }
 
-    pub(in crate::partition::messages) fn held_lanes(&self) -> impl Iterator<Item = LaneId> {
-        let limited = self.held_by_rate.union(&self.held_by_in_flight);
-        limited.chain(&self.held_by_pause).copied()
-    }
-
     fn limit_of(&self, key: SlotKey) -> Limit {
         self.limits.limit_of(key.hash)
     }
