@@ -26,7 +26,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMESTAMP_END_US: u64 = 253_402_300_800_000_000;
 
 const DROPS_AUTHENTICATION: &str = "the backup's cluster used authentication, and this node would serve its data to anyone: \
-set master_key_file and http.api_keys, or JWT keys, or pass --without-authentication";
+pass --config with the node's file, or otherwise set master_key_file and http.api_keys, or JWT keys, or pass --without-authentication";
 
 const REPEATS: &str = "\
 Messages that were settled after this point are delivered again, schedules and webhooks repeat,

@@ -180,6 +180,8 @@ enum Task {
         /// Print what each block printed.
         #[arg(long)]
         show: bool,
+        /// Run only these pages, such as docs/production.md.
+        pages: Vec<String>,
     },
     /// Writes docs/configuration.md from the doc comments of the configuration keys.
     ConfigReference,
@@ -229,7 +231,7 @@ fn main() -> ExitCode {
         Task::Bench(args) => bench::run_all(&args),
         Task::Mutants(args) => mutants::run_all(&args),
         Task::Sim(args) => sim::run(&args),
-        Task::Walkthrough { show } => walkthrough::run_all(show),
+        Task::Walkthrough { show, pages } => walkthrough::run_all(&pages, show),
         Task::ConfigReference => config_reference::write(),
         Task::Reference { check } => reference::run(check),
         Task::Ci(args) => ci::run_all(&args),

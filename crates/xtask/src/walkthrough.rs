@@ -45,8 +45,10 @@ struct Block {
 }
 
 /// Runs the blocks; fails when one exits with an error or prints something else than the page shows.
-pub(crate) fn run_all(show: bool) -> Result<()> {
-    let wrong = wrong_blocks(&repo::root(), &PAGES, &repo::release_binary()?, show)?;
+pub(crate) fn run_all(only: &[String], show: bool) -> Result<()> {
+    let only = Vec::from_iter(only.iter().map(String::as_str));
+    let pages = if only.is_empty() { &PAGES[..] } else { &only };
+    let wrong = wrong_blocks(&repo::root(), pages, &repo::release_binary()?, show)?;
     ensure!(wrong.is_empty(), "these blocks went wrong: {}", wrong.join(", "));
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
@@ -30,7 +30,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub(super) enum BackupCommand {
     /// Copy the whole cluster into one file while it serves.
     Create {
-        /// A new file, or - for standard output.
+        /// A new file, or - for standard output. In an existing directory, each backup gets a new file that is
+        /// named after the time.
         #[arg(value_parser = crate::flags::path())]
         file: PathBuf,
     },
@@ -54,15 +55,17 @@ impl BackupCommand {
                 return Ok(String::new());
             }
             Self::Create { file } => {
+                let file = target(file, SystemTime::now())?;
                 // Returning removes the partial file, which dying of the signal would not.
                 let mut terminate = signal(SignalKind::terminate())?;
-                tokio::select! {
-                    summary = create(client, file) => (file, summary?),
+                let summary = tokio::select! {
+                    summary = create(client, &file) => summary?,
                     _ = tokio::signal::ctrl_c() => bail!("interrupted"),
                     _ = terminate.recv() => bail!("interrupted"),
-                }
+                };
+                (file, summary)
             }
-            Self::Verify { file } => (file, verify(file)?),
+            Self::Verify { file } => (file.clone(), verify(file)?),
         };
         let header = &summary.header;
         if let Some(reason) = backup::too_new(header) {
@@ -73,6 +76,7 @@ impl BackupCommand {
             .iter()
             .partition(|(key, _)| key == backup::FEATURE_LEVEL);
         let report = json!({
+            "file": file.display().to_string(),
             "cluster": header.cluster,
             "clusterId": format!("{:016x}", header.cluster_id),
             "createdAt": timestamp(header.created),
@@ -93,13 +97,23 @@ fn verify(file: &Path) -> Result<BackupSummary> {
     backup::verify(open_backup(file)?).with_context(|| file.display().to_string())
 }
 
+/// The file to create. Names in a directory sort by time, and have no colon, which `scp` and `tar` misread.
+fn target(given: &Path, now: SystemTime) -> Result<PathBuf> {
+    if given.is_dir() {
+        let time = humantime::format_rfc3339_millis(now).to_string();
+        return Ok(given.join(format!("laneway-{}.backup", time.replace(['-', ':'], ""))));
+    }
+    let shown = given.display().to_string();
+    ensure!(!shown.ends_with('/'), "{shown} is no directory: create it first");
+    ensure!(
+        !given.exists(),
+        "{shown} exists: give the name of a new file, or a directory to get a new file each time"
+    );
+    Ok(given.to_owned())
+}
+
 /// The file gets its name only when it is durable and verified. Only its owner can read it.
 async fn create(client: &Client, file: &Path) -> Result<BackupSummary> {
-    ensure!(
-        !file.exists(),
-        "{} exists: give the name of a new file",
-        file.display()
-    );
     let cannot_write = || format!("cannot write {}", file.display());
     let absolute = std::path::absolute(file)?;
     let dir = absolute.parent().with_context(cannot_write)?;

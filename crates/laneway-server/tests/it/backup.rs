@@ -57,6 +57,12 @@ async fn only_an_intact_backup_is_restored_and_only_into_an_empty_directory() {
     site.run(&create("good"), 0, "3 partitions");
     push(&http, "after").await;
     site.run(&create("good"), 1, "good exists");
+    site.run(&create("daily/"), 1, "create it first");
+    fs::create_dir(path("daily")).unwrap();
+    for _ in 0..2 {
+        site.run(&create("daily"), 0, "daily/laneway-2");
+    }
+    assert_eq!(fs::read_dir(path("daily")).unwrap().count(), 2);
     assert_eq!(
         path("good").metadata().unwrap().permissions().mode() & 0o777,
         0o600
