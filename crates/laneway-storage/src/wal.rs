@@ -27,6 +27,7 @@ mod reset;
 mod roll;
 mod shared;
 mod stats;
+mod window;
 mod writer;
 
 use std::collections::BTreeMap;

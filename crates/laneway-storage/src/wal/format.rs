@@ -317,10 +317,10 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// The first position at or after `from` that has `salt` where a record header would have it.
-pub(crate) fn find_salt(bytes: &[u8], salt: u64, from: usize) -> Option<usize> {
+/// The first position that has `salt` where a record header would have it.
+pub(crate) fn find_salt(bytes: &[u8], salt: u64) -> Option<usize> {
     let needle = salt.to_le_bytes();
-    let mut at = from.checked_add(SALT_AT)?;
+    let mut at = SALT_AT;
     loop {
         let rest = bytes.get(at..).filter(|rest| rest.len() >= needle.len())?;
         // Most of a new segment is zeros, and salts are odd, so their first byte is never zero.

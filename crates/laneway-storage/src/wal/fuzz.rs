@@ -2,6 +2,10 @@
 
 use super::reader::scan_segment;
 use super::replay::Replay;
+use super::window::Window;
+
+/// Small, so that short inputs cross windows.
+const WINDOW_BYTES: usize = 200;
 
 /// Scans and replays arbitrary bytes as a segment. Only for `cargo xtask fuzz` and tests.
 ///
@@ -9,10 +13,13 @@ use super::replay::Replay;
 pub fn fuzz_segment(bytes: &[u8]) -> usize {
     let mut replay = Replay::default();
     let mut records = 0;
-    let scan = scan_segment(bytes, |record, body| {
-        records += 1;
-        replay.apply(record, &bytes[body.clone()], 0, body.start)
-    });
+    let scan = scan_segment(
+        &mut Window::of_slice(bytes, WINDOW_BYTES),
+        |window, record, body| {
+            records += 1;
+            replay.apply(window, record, body, 0)
+        },
+    );
     if scan.is_ok() {
         let _ = replay.check();
     }

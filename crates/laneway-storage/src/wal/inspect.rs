@@ -11,8 +11,9 @@ use laneway_core::time::WallTime;
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::newest;
 use super::reader::scan_segment;
-use super::recover::{FILE_BYTES_MAX, read_all};
+use super::recover::FILE_BYTES_MAX;
 use super::shared::segment_id;
+use super::window::{WINDOW_BYTES, Window};
 use crate::codec::{decode_catalog_entry, decode_entry};
 use crate::vfs::Vfs;
 
@@ -31,25 +32,30 @@ pub(crate) fn find_unknown(
     checkpointed: &BTreeMap<PartitionId, u64>,
 ) -> Option<String> {
     let is_read = name == newest::NAME || segment_id(name).is_some();
-    if !is_read || vfs.open_read(file).ok()?.len().ok()? > FILE_BYTES_MAX {
+    if !is_read {
         return None;
     }
-    let bytes = read_all(&*vfs.open_read(file).ok()?).ok()?;
+    let file = vfs.open_read(file).ok()?;
+    let length = file.len().ok().filter(|length| *length <= FILE_BYTES_MAX)?;
+    let mut window = Window::of_file(&*file, length).ok()?;
+    let start = window.peek(0, WINDOW_BYTES).ok()?;
     if name == newest::NAME {
-        return bytes
+        return start
             .chunks(newest::SLOT_BYTES)
             .find_map(|slot| newest::FORMAT.find_unknown(slot));
     }
-    if let Some(version) = SegmentHeader::newer_version(&bytes) {
+    if let Some(version) = SegmentHeader::newer_version(start) {
         return Some(format!("format version {version}"));
     }
-    let salt = SegmentHeader::decode(&bytes)?.salt;
+    let salt = SegmentHeader::decode(start)?.salt;
     let mut at = SEGMENT_HEADER_BYTES;
-    while let Some(record) = RecordHeader::decode(&bytes[at..], salt) {
-        let end = at.checked_add(record.record_bytes())?;
-        let body = bytes.slice_ref(bytes.get(at + RECORD_HEADER_BYTES..end)?);
+    while let Some(record) = RecordHeader::decode(window.peek(at, RECORD_HEADER_BYTES).ok()?, salt) {
+        let end = at
+            .checked_add(record.record_bytes())
+            .filter(|end| *end <= window.end)?;
         if record.kind == RecordKind::Entry
             && Some(&record.index) > checkpointed.get(&record.partition)
+            && let body = window.load(at + RECORD_HEADER_BYTES..end).ok()?
             && let Some(what) = find_unknown_in_entry(&record, &body)
             && crc32fast::hash(&body) == record.body_crc
         {
@@ -61,7 +67,8 @@ pub(crate) fn find_unknown(
         at = end;
     }
     // A valid checksum means an unknown version or kind. Recovery would discard that record as a torn write.
-    RecordHeader::is_intact(&bytes[at..], salt).then(|| format!("unknown record at byte {at}"))
+    RecordHeader::is_intact(window.peek(at, RECORD_HEADER_BYTES).ok()?, salt)
+        .then(|| format!("unknown record at byte {at}"))
 }
 
 fn find_unknown_in_entry(record: &RecordHeader, body: &Bytes) -> Option<String> {
@@ -81,11 +88,12 @@ pub fn newest_stamp(vfs: &dyn Vfs, dir: &Path) -> Option<WallTime> {
         .rev()
         .filter(|name| segment_id(name).is_some())
         .find_map(|name| {
-            let bytes = read_all(&*vfs.open_read(&dir.join(name)).ok()?).ok()?;
+            let file = vfs.open_read(&dir.join(name)).ok()?;
+            let mut window = Window::of_file(&*file, file.len().ok()?).ok()?;
             let mut newest = None;
-            let scan = scan_segment(&bytes, |record, body| {
+            let scan = scan_segment(&mut window, |window, record, body| {
                 if record.kind == RecordKind::Entry && record.entry_kind == ENTRY_KIND_COMMANDS {
-                    let body = bytes.slice(body);
+                    let body = window.load(body)?;
                     let stamps = decode_entry(&body)
                         .map(|(_, entry, _)| entry.stamps)
                         .or_else(|_| decode_catalog_entry(&body).map(|(_, entry)| entry.stamps));

@@ -14,19 +14,19 @@ use super::log::{LogState, PartitionLog, Segment};
 use super::newest::{Newest, SegmentRef};
 use super::pool::{FREE_SUFFIX, INITIAL_FILE_BYTES, Pool, Spare, UNFINISHED_SUFFIX};
 use super::queue::Queue;
-use super::reader::{SegmentScan, scan_segment};
+use super::reader::{ScanError, SegmentScan, read_header, scan_segment};
 use super::replay::Replay;
 use super::roll::{WriteError, create_segment, position};
 use super::shared::{Shared, segment_id, segment_name};
 use super::stats::Counters;
+use super::window::Window;
 use super::writer::WalWriter;
 use super::{
     RecoveredPartition, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, WalOpenError, WalOptions, WalRecovery,
 };
-use crate::buffer::Buffer;
 use crate::failpoint;
 use crate::log_limit::LogLimit;
-use crate::vfs::{Vfs, VfsFile, VfsLock};
+use crate::vfs::{Vfs, VfsLock};
 
 /// A longer file cannot be a segment, even one created for an entry of the largest size.
 pub(super) const FILE_BYTES_MAX: u64 = 2 * SEGMENT_BYTES_MAX;
@@ -133,11 +133,16 @@ fn read_segment(
         what: what.to_owned(),
     };
     let file = vfs.open(&path).map_err(|source| io_error(&path, source))?;
-    if file.len().map_err(|source| io_error(&path, source))? > FILE_BYTES_MAX {
+    let length = file.len().map_err(|source| io_error(&path, source))?;
+    if length > FILE_BYTES_MAX {
         return Err(damaged(0, "the file is longer than any segment"));
     }
-    let bytes = read_all(file.as_ref()).map_err(|source| io_error(&path, source))?;
-    let header = SegmentHeader::decode(&bytes).ok_or_else(|| damaged(0, "its header cannot be read"))?;
+    let failed = |error| match error {
+        ScanError::Io(source) => io_error(&path, source),
+        ScanError::Damage { at, what } => damaged(at, what),
+    };
+    let mut window = Window::of_file(&*file, length).map_err(|source| io_error(&path, source))?;
+    let header = read_header(&mut window).map_err(failed)?;
     let number = u32::try_from(id)
         .ok()
         .filter(|&id| id < u32::MAX)
@@ -145,10 +150,9 @@ fn read_segment(
     if header.segment != id {
         return Err(damaged(0, "it is another segment than its name says"));
     }
-    let length = bytes.len() as u64;
     if header.file_bytes != length || u32::try_from(length).is_err() {
         return Err(damaged(
-            bytes.len(),
+            window.end,
             "the file has another length than its header says",
         ));
     }
@@ -156,13 +160,14 @@ fn read_segment(
         check_link(dir, before, &header)?;
     }
     let mut bodies = Vec::new();
-    let scan = scan_segment(&bytes, |record, body| {
+    let scan = scan_segment(&mut window, |window, record, body| {
         if record.kind == RecordKind::Entry {
             bodies.push((position(body.start), record.body_bytes));
         }
-        replay.apply(record, &bytes[body.clone()], number, body.start)
+        replay.apply(window, record, body, number)
     });
-    let scan = scan.map_err(|damage| damaged(damage.at, damage.what))?;
+    let scan = scan.map_err(failed)?;
+    drop(window);
     if !is_last && scan.torn_end > scan.end {
         return Err(damaged(scan.end, "invalid bytes before a later segment"));
     }
@@ -264,11 +269,9 @@ fn repair_tail(dir: &Path, read: &ReadSegment) -> Result<u64, WalOpenError> {
         // The first batch was written together with the segment's header, so rewrite both.
         let first = scan.last_batch_at == SEGMENT_HEADER_BYTES;
         let from = if first { 0 } else { scan.last_batch_at };
-        let mut batch = vec![0; scan.end - from];
-        let from = from as u64;
         let end = scan.end as u64;
-        file.read_exact_at(&mut batch, from)?;
-        file.write_at(&batch, from)?;
+        Window::of_file(file, end)?
+            .for_each_piece(from..scan.end, |at, piece| file.write_at(piece, at as u64))?;
         failpoint::hit("recovery-rewritten");
         file.write_zeros(end, scan.torn_end as u64)?;
         failpoint::hit("recovery-zeroed");
@@ -386,11 +389,6 @@ fn first_segment(shared: &Shared) -> Result<(Arc<Segment>, usize, u64), WalOpenE
         .log_write()
         .put_segment(segment.clone(), at as u64, Vec::new());
     Ok((segment, at, 2))
-}
-
-pub(super) fn read_all(file: &dyn VfsFile) -> io::Result<bytes::Bytes> {
-    let bytes = usize::try_from(file.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    Buffer::read(file, 0, bytes)
 }
 
 fn io_error(path: &Path, source: io::Error) -> WalOpenError {

@@ -3,12 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
-use super::format::{Metadata, RecordHeader, RecordKind, decode_state};
+use super::format::{Metadata, RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_state};
 use super::log::Row;
+use super::reader::ScanError;
+use super::window::Window;
 
 /// The recovered state of all partitions. Later records override earlier ones.
 #[derive(Debug, Default)]
@@ -32,8 +35,25 @@ pub(crate) struct MissingEntries {
 }
 
 impl Replay {
-    /// Applies the next record. `body_at` is the position of its body in `segment`.
-    pub(crate) fn apply(
+    /// Applies the next record, whose body is at `body` in `segment`.
+    pub(super) fn apply(
+        &mut self,
+        window: &mut Window<'_>,
+        record: &RecordHeader,
+        body: Range<usize>,
+        segment: u32,
+    ) -> Result<(), ScanError> {
+        let at = body.start - RECORD_HEADER_BYTES;
+        // An entry can be large, and only its location is kept.
+        let loaded = match record.kind {
+            RecordKind::Entry => Bytes::new(),
+            _ => window.load(body.clone())?,
+        };
+        let applied = self.apply_loaded(record, &loaded, segment, body.start);
+        applied.map_err(|what| ScanError::Damage { at, what })
+    }
+
+    fn apply_loaded(
         &mut self,
         record: &RecordHeader,
         body: &[u8],

@@ -20,9 +20,10 @@ use super::newest::Newest;
 use super::pieces::verify_record;
 use super::pool::{Pool, Spare};
 use super::queue::{Item, Op, Queue};
-use super::reader::scan_segment;
+use super::reader::{ScanError, scan_segment};
 use super::roll::position;
 use super::stats::Counters;
+use super::window::Window;
 use super::{Done, OnQueued, RecoveredPartition, WalEntry, WalError, WalOptions, WalStats};
 use crate::buffer::Buffer;
 use crate::failpoint;
@@ -236,14 +237,16 @@ impl Shared {
             let state = log.segment(id).ok_or_else(no_segment)?;
             (state.segment.clone(), state.bytes_used)
         };
-        let used = usize::try_from(used).expect("segments are at most 1 GiB");
-        let buffer = Buffer::read(&*file.file, 0, used).map_err(|error| io_error(id, &error))?;
+        let mut window = Window::of_file(&*file.file, used).map_err(|error| io_error(id, &error))?;
         let corrupt = |at: usize| WalError::Corrupt {
             segment,
             at: u64::from(position(at)),
         };
-        let scan = scan_segment(&buffer, |_, _| Ok(())).map_err(|damage| corrupt(damage.at))?;
-        if scan.end != used {
+        let scan = scan_segment(&mut window, |_, _, _| Ok(())).map_err(|error| match error {
+            ScanError::Io(error) => io_error(id, &error),
+            ScanError::Damage { at, .. } => corrupt(at),
+        })?;
+        if scan.end != window.end {
             return Err(corrupt(scan.end));
         }
         Ok(())
