@@ -23,6 +23,7 @@ pub(crate) struct ApiError {
     code: &'static str,
     message: String,
     retry: bool,
+    closes_connection: bool,
     level: Level,
     shape: Shape,
 }
@@ -61,6 +62,7 @@ impl ApiError {
             code,
             message: message.into(),
             retry: false,
+            closes_connection: false,
             level: Level::DEBUG,
             shape: Shape::Plain,
         }
@@ -208,6 +210,14 @@ impl ApiError {
         }
     }
 
+    /// The same failure, after which the connection is closed.
+    pub(crate) fn closing_connection(self) -> Self {
+        Self {
+            closes_connection: true,
+            ..self
+        }
+    }
+
     /// The same failure in the body of the pop routes.
     pub(crate) fn on_pop(self) -> Self {
         Self {
@@ -347,6 +357,7 @@ impl From<RequestError> for ApiError {
             code: error.code,
             message: error.message,
             retry,
+            closes_connection: false,
             level,
             shape: Shape::Plain,
         }
@@ -402,6 +413,10 @@ impl IntoResponse for ApiError {
             response
                 .headers_mut()
                 .insert(header::RETRY_AFTER, RETRY_AFTER_SECONDS);
+        }
+        if self.closes_connection {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(header::CONNECTION, close);
         }
         response.extensions_mut().insert(failure);
         response

@@ -9,10 +9,11 @@ use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use laneway_node::Node;
 use laneway_node::access::Principal;
-use laneway_node::budget::ResponseBudget;
+use laneway_node::budget::{ConnectionCharge, ResponseBudget};
 use laneway_node::memory::MemoryKind;
 use laneway_node::spans::{TRACEPARENT, TraceParent};
 use laneway_node::waiting::ReceiveContext;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::body::{BodyReader, Received};
@@ -30,6 +31,7 @@ mod failure_log;
 mod hints;
 pub(crate) mod pacing;
 pub(crate) mod peak;
+pub(crate) mod reader;
 mod shedding;
 
 /// Marks a request that arrived over TLS.
@@ -54,6 +56,8 @@ pub(crate) struct Gateway {
     shared: Arc<Shared>,
     /// The connection comes from this machine.
     pub(crate) has_local_peer: bool,
+    /// The memory of the request's connection.
+    pub(crate) connection: Arc<Mutex<ConnectionCharge>>,
     /// Set once the request is admitted, as are the fields below.
     principal: Option<Principal>,
     /// The body is received even when the memory is full.
@@ -97,6 +101,7 @@ impl Gateway {
         closing: watch::Receiver<bool>,
     ) -> Self {
         Self {
+            connection: Arc::new(Mutex::new(ConnectionCharge::new(node.memory(), 0))),
             shared: Arc::new(Shared {
                 bodies: BodyReader::new(&config, node.memory()),
                 backups: Arc::new(tokio::sync::Semaphore::new(node.memory().plan().backups.into())),
@@ -127,6 +132,7 @@ impl Gateway {
     pub(crate) fn for_caller(&self, caller: Principal) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
+            connection: Arc::clone(&self.connection),
             principal: Some(caller),
             receive_context: None,
             ..*self

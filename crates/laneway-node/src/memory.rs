@@ -3,5 +3,5 @@
 
 pub use laneway_replica::memory::{
     Cap, Class, MemoryAccount, MemoryCharge, MemoryKind, MemoryPlan, Peak, ProcessLimit, READ_BYTES_MIN,
-    Reservation, Size,
+    ReaderCharge, Reservation, Size,
 };

@@ -8,6 +8,7 @@ mod fullness;
 mod plan;
 pub mod policy;
 mod queue;
+mod readers;
 pub(crate) mod shares;
 pub(crate) mod usage;
 
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 
 pub use self::plan::{Class, MemoryPlan, Peak, ProcessLimit};
 pub use self::queue::{Cap, READ_BYTES_MIN, Reservation, Size};
+pub use self::readers::ReaderCharge;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 
 /// What memory is used for.
@@ -25,6 +27,8 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 pub enum MemoryKind {
     /// Sockets and their buffers, also before authentication.
     Connections,
+    /// The sockets and state of followers, and of requests that wait for a result or a KV key.
+    Readers,
     /// Request bodies and what is made from them.
     Requests,
     /// Responses that a client has not received yet.
@@ -44,8 +48,9 @@ pub enum MemoryKind {
 }
 
 impl MemoryKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Connections,
+        Self::Readers,
         Self::Requests,
         Self::Responses,
         Self::Deliveries,
@@ -60,6 +65,7 @@ impl MemoryKind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Connections => "connections",
+            Self::Readers => "readers",
             Self::Requests => "requests",
             Self::Responses => "responses",
             Self::Deliveries => "deliveries",
@@ -86,6 +92,7 @@ struct Shared {
     plan: MemoryPlan,
     usage: usage::Usage,
     queue: queue::Queue,
+    readers: readers::Readers,
     untracked: AtomicU64,
     watermark: AtomicU64,
     owners: Mutex<shares::Owners>,
@@ -104,6 +111,7 @@ impl MemoryAccount {
             plan,
             usage: usage::Usage::default(),
             queue: queue::Queue::default(),
+            readers: readers::Readers::new(&plan),
             untracked: AtomicU64::new(0),
             watermark: AtomicU64::new(u64::MAX),
             owners: Mutex::default(),

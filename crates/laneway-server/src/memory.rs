@@ -38,6 +38,8 @@ pub(crate) fn describe(plan: &MemoryPlan) -> String {
     let limits = [
         ("watermark", plan.watermark),
         ("connections", plan.connections),
+        ("waiting readers", plan.readers(0)),
+        ("row store", plan.row_store),
         ("each peer connection", plan.peer_window),
     ];
     text.extend(limits.map(row));
@@ -87,7 +89,7 @@ pub(crate) fn fit_defaults(setup: &mut Setup) {
             "memory_bytes_max and the configured caches together exceed the memory that this process may use"
         );
     }
-    fit_node(&mut setup.node, plan.cache);
+    fit_node(&mut setup.node, plan.cache, plan.row_store);
     // The largest request and the largest response must still fit.
     let http = &mut setup.http;
     let (body, pop) = (http.body_bytes_max as u64, setup.node.limits.pop_bytes_max);
@@ -138,13 +140,16 @@ fn chosen_cache_bytes(node: &NodeConfig) -> u64 {
         .saturating_mul(node.partitions.into())
 }
 
-/// Gives each cache `cache_bytes`, divided among the partitions.
-fn fit_node(node: &mut NodeConfig, cache_bytes: u64) {
-    let bytes = cache_bytes / u64::from(node.partitions.max(PARTITIONS_DEFAULT));
+/// Gives each cache `cache_bytes`, divided among the partitions. Payload locations share theirs with the row
+/// store.
+fn fit_node(node: &mut NodeConfig, cache_bytes: u64, row_store_bytes: u64) {
+    let partitions = u64::from(node.partitions.max(PARTITIONS_DEFAULT));
+    let bytes = cache_bytes / partitions;
+    let runs = (cache_bytes - row_store_bytes) / partitions / ROW_BYTES;
     let rows = bytes / ROW_BYTES;
     let (storage, default) = (&mut node.storage, StorageOptions::default());
     shrink(&mut storage.tail_cache_bytes, default.tail_cache_bytes, bytes);
-    shrink(&mut storage.runs_in_memory_max, default.runs_in_memory_max, rows);
+    shrink(&mut storage.runs_in_memory_max, default.runs_in_memory_max, runs);
     shrink(
         &mut storage.dedup_rows_in_memory_max,
         default.dedup_rows_in_memory_max,
@@ -212,9 +217,9 @@ mod tests {
             chosen_cache_bytes(&node),
             320_000_000 * u64::from(node.partitions)
         );
-        fit_node(&mut node, 1 << 40);
+        fit_node(&mut node, 1 << 40, 0);
         assert_eq!(node.storage.tail_cache_bytes, 8 << 20);
-        fit_node(&mut node, 8 << 20);
+        fit_node(&mut node, 8 << 20, 0);
         assert_eq!(node.storage.tail_cache_bytes, 2 << 20);
         assert_eq!(node.storage.runs_in_memory_max, 5_000_000);
     }

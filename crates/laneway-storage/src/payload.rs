@@ -64,6 +64,9 @@ pub struct PayloadOptions {
     pub block_bytes_max: usize,
     /// The most live bytes that compaction merges into one file. Default 64 MiB.
     pub backlog_file_bytes_max: u64,
+    /// Whether the node has memory for the row store. Otherwise runs leave memory only for index files.
+    /// Default true.
+    pub may_spill: bool,
 }
 
 impl Default for PayloadOptions {
@@ -72,6 +75,7 @@ impl Default for PayloadOptions {
             runs_in_memory_max: 500_000,
             block_bytes_max: 64 * 1024,
             backlog_file_bytes_max: 64 * 1024 * 1024,
+            may_spill: true,
         }
     }
 }

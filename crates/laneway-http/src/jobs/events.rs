@@ -1,9 +1,10 @@
 //! A job's events as server-sent events.
 //!
 //! A follower has one chunk in memory at a time, and reads the next page once its socket has taken that.
-//! It is charged like a connection, so a slow one takes nothing from the memory for responses.
+//! It is charged to the share of waiting readers, so a slow one takes nothing from the memory for responses.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,7 +13,6 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
-use laneway_node::budget::ConnectionCharge;
 use laneway_node::jobs::{EventId, Follower, JobEvent};
 use laneway_node::messages::JobStatus;
 use laneway_wire::workflows::{self as wire, JobEventKind};
@@ -23,16 +23,14 @@ use super::job::{NOT_FOUND, read};
 use super::{params, view};
 use crate::access::reads::record_job_read;
 use crate::error::ApiError;
-use crate::gateway::{Gateway, OverMemory};
+use crate::gateway::Gateway;
+use crate::gateway::reader::Reader;
 use crate::names::{only_value, quoted};
 use crate::queues::call::Call;
 use crate::{json, stamp};
 
-/// A follower's state and a usual chunk.
-const FOLLOWER_BYTES: u64 = 48 << 10;
-
-/// What of that the job's record and the chunk may take.
-const USUAL_BYTES: u64 = 32 << 10;
+/// The charge for a busy connection covers a follower's state, and this much of its job's record and chunk.
+const USUAL_BYTES: u64 = 2 << 10;
 
 /// A read may wait for two more seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -49,10 +47,7 @@ pub(crate) async fn follow(gateway: Gateway, request: Request) -> Result<Respons
         text.parse().map_err(malformed)
     });
     let after = after.transpose()?.unwrap_or_default();
-    let charge = ConnectionCharge::new(call.gateway.node.memory(), FOLLOWER_BYTES);
-    if !charge.fits() {
-        return Err(OverMemory::refusal());
-    }
+    let reader = Arc::new(Reader::admit(&call.gateway)?);
     let status = read(&call, params::id(&call, NOT_FOUND)?, 0).await?;
     if call.jobs().follow(status.clone(), after).await?.is_none() {
         return Ok(StatusCode::NO_CONTENT.into_response());
@@ -64,7 +59,7 @@ pub(crate) async fn follow(gateway: Gateway, request: Request) -> Result<Respons
     );
 
     let (chunks, mut written) = mpsc::channel(1);
-    let writing = Box::pin(write(call.gateway.clone(), status, after, chunks, charge));
+    let writing = Box::pin(write(call.gateway.clone(), status, after, chunks, reader));
     let body = stream::select(
         stream::poll_fn(move |context| written.poll_recv(context)),
         writing.into_stream().filter_map(|_| std::future::ready(None)),
@@ -72,6 +67,8 @@ pub(crate) async fn follow(gateway: Gateway, request: Request) -> Result<Respons
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-cache, no-transform"),
+        // Followers leave in thousands, and their idle connections would fill the share of sockets.
+        (header::CONNECTION, "close"),
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     Ok((headers, Body::from_stream(body.map(Ok::<_, Infallible>))).into_response())
@@ -83,19 +80,21 @@ async fn write(
     status: JobStatus,
     after: EventId,
     chunks: mpsc::Sender<Bytes>,
-    _charge: ConnectionCharge,
+    reader: Arc<Reader>,
 ) -> Option<()> {
     let following = async {
         let mut follower = gateway.node.jobs().follow(status, after).await.ok()??;
         let (mut text, mut last_write) = (COMMENT.to_vec(), Instant::now());
         loop {
             if !text.is_empty() {
-                send(&gateway, &chunks, text, follower.bytes()).await?;
+                hold(&gateway, &reader, follower.bytes() + text.len() as u64)?;
+                send(&chunks, text, &reader).await?;
                 last_write = Instant::now();
             }
             if follower.has_ended() {
                 return Some(());
             }
+            hold(&gateway, &reader, follower.bytes())?;
             text = gateway
                 .responses
                 .scope(next_text(&gateway, &mut follower))
@@ -132,18 +131,19 @@ async fn next_text(gateway: &Gateway, follower: &mut Follower<'_>) -> Option<Vec
     Some(text)
 }
 
-/// Waits until the socket has taken the text. `None` if there is no memory to wait with it.
-async fn send(gateway: &Gateway, chunks: &mpsc::Sender<Bytes>, text: Vec<u8>, held: u64) -> Option<()> {
-    let beyond = (text.len() as u64 + held).saturating_sub(USUAL_BYTES);
-    let charge = (beyond > 0).then(|| ConnectionCharge::new(gateway.node.memory(), beyond));
-    if charge.as_ref().is_some_and(|charge| !charge.fits()) {
-        gateway.failures.note("events", &OverMemory::refusal().failure());
-        return None;
-    }
+/// Charges the record and the chunk. `None` if the follower must leave.
+fn hold(gateway: &Gateway, reader: &Reader, bytes: u64) -> Option<()> {
+    let held = reader.hold(bytes.saturating_sub(USUAL_BYTES));
+    held.map_err(|error| gateway.failures.note("events", &error.failure()))
+        .ok()
+}
+
+/// Waits until the socket has taken the text.
+async fn send(chunks: &mpsc::Sender<Bytes>, text: Vec<u8>, reader: &Arc<Reader>) -> Option<()> {
     let (_taken, dropped) = oneshot::channel();
     let chunk = Chunk {
         text,
-        _charge: charge,
+        _reader: Arc::clone(reader),
         _taken,
     };
     chunks.send(Bytes::from_owner(chunk)).await.ok()?;
@@ -154,7 +154,8 @@ async fn send(gateway: &Gateway, chunks: &mpsc::Sender<Bytes>, text: Vec<u8>, he
 
 struct Chunk {
     text: Vec<u8>,
-    _charge: Option<ConnectionCharge>,
+    /// The socket may hold the chunk after the stream has ended.
+    _reader: Arc<Reader>,
     _taken: oneshot::Sender<()>,
 }
 

@@ -13,6 +13,7 @@ use crate::access::reads::record_job_read;
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::gateway::reader::Reader;
 use crate::json;
 use crate::queues::call::{Call, NoFields};
 
@@ -159,7 +160,12 @@ pub(super) async fn read(call: &Call, id: JobRef, wait_seconds: u32) -> Result<J
 /// The job, whoever sent it. For routes that have a permission of their own, and show nothing of it.
 pub(super) async fn find(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
     let (caller, stop) = (call.caller(), Box::pin(call.gateway.closing()));
+    let reader = Reader::admit_if(wait_seconds > 0, &call.gateway);
+    let wait_seconds = if reader.is_ok() { wait_seconds } else { 0 };
     let status = call.jobs().job(caller.project(), id, wait_seconds, stop).await?;
     caller.check_queue(&status.job.record.queue_name)?;
+    if status.job.record.end.is_none() {
+        reader?;
+    }
     Ok(status)
 }

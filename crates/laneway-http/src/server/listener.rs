@@ -99,6 +99,7 @@ pub async fn serve_gateway(
                 }
                 let (large_heads, mut gateway) = (Arc::clone(&large_heads), gateway.clone());
                 gateway.has_local_peer = guard::is_local_peer(peer, own);
+                gateway.connection = Arc::clone(&slot.charge);
                 Connection { stream, peer, slot, large_heads, gateway }.spawn(&mut connections, closing.clone());
             }
         }

@@ -24,6 +24,7 @@ use crate::gateway::{Gateway, OverMemory};
 const IDLE_BYTES: u64 = 20 << 10;
 
 /// What a request adds while it runs or is parked, as a long poll is. The socket then has 27 KiB resident.
+/// A follower keeps this charge for its own state.
 const REQUEST_BYTES: u64 = 12 << 10;
 
 /// A socket with a request.
@@ -37,7 +38,7 @@ pub(super) struct Slot {
     permits: Arc<Semaphore>,
     /// Set once the connection is within both limits.
     permit: OnceLock<OwnedSemaphorePermit>,
-    charge: Mutex<ConnectionCharge>,
+    pub(super) charge: Arc<Mutex<ConnectionCharge>>,
     /// Rises when a request's head is complete and again when its response is ready, so it is odd during a
     /// request.
     steps: AtomicU64,
@@ -56,7 +57,7 @@ impl Slot {
             permit: permit
                 .filter(|_| charge.fits())
                 .map_or_else(OnceLock::new, OnceLock::from),
-            charge: Mutex::new(charge),
+            charge: Arc::new(Mutex::new(charge)),
             steps: AtomicU64::new(0),
             is_served: AtomicBool::new(false),
             evicted: watch::Sender::new(false),

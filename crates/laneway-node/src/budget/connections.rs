@@ -3,14 +3,18 @@
 //! Anybody can open a socket, so sockets never take the memory that requests need. They also have a small
 //! part that requests cannot take, so that a consumer can connect and acknowledge while the memory is full.
 
-use crate::memory::MemoryKind::Connections;
+use crate::memory::MemoryKind::{Connections, Readers};
 use crate::memory::{MemoryAccount, MemoryCharge};
 
 /// The memory of one socket, with its buffers.
 #[derive(Debug)]
 pub struct ConnectionCharge {
     memory: MemoryAccount,
+    /// For the bytes that are not `covered`.
     charge: MemoryCharge,
+    bytes: u64,
+    /// What another share pays for.
+    covered: u64,
 }
 
 impl ConnectionCharge {
@@ -19,6 +23,8 @@ impl ConnectionCharge {
         Self {
             memory: memory.clone(),
             charge: memory.charge(Connections, bytes),
+            bytes,
+            covered: 0,
         }
     }
 
@@ -45,12 +51,34 @@ impl ConnectionCharge {
 
     /// Frees what [`Self::grow`] has charged.
     pub fn shrink(&mut self, bytes: u64) {
-        self.charge.resize(self.charge.bytes() - bytes);
+        self.bytes -= bytes;
+        self.update();
     }
 
     /// Charges memory that is already in use.
     pub fn grow(&mut self, bytes: u64) {
-        self.charge.resize(self.charge.bytes() + bytes);
+        self.bytes += bytes;
+        self.update();
+    }
+
+    /// What the share of sockets pays for this one.
+    pub fn charged_bytes(&self) -> u64 {
+        self.charge.bytes()
+    }
+
+    /// Stops charging for `bytes` that the caller has charged elsewhere, until [`Self::uncover`].
+    pub fn cover(&mut self, bytes: u64) {
+        self.covered += bytes;
+        self.update();
+    }
+
+    pub fn uncover(&mut self, bytes: u64) {
+        self.covered -= bytes;
+        self.update();
+    }
+
+    fn update(&mut self) {
+        self.charge.resize(self.bytes.saturating_sub(self.covered));
     }
 
     fn has_room(&self, bytes: u64, eighths_of_share: u64) -> bool {
@@ -59,11 +87,15 @@ impl ConnectionCharge {
             || used <= self.share() / 8 * eighths_of_share && bytes < self.memory.free_bytes(Connections)
     }
 
-    /// Half of the total, or what stored state leaves if that is less.
+    /// Half of the total, or what stored state and waiting readers leave if that is less.
     fn share(&self) -> u64 {
-        self.memory
-            .in_flight_bytes_max()
-            .min(self.memory.plan().connections)
+        let pool = self.memory.in_flight_bytes_max();
+        // Readers that stored state has displaced are about to leave.
+        let readers = self
+            .memory
+            .used_bytes(Readers)
+            .min(self.memory.readers_bytes_max());
+        pool.saturating_sub(readers).min(self.memory.plan().connections)
     }
 }
 

@@ -29,14 +29,16 @@ impl Jobs {
         validate::range("waitTime", wait_seconds, validate::WAIT_SECONDS).map_err(failed)?;
         let deadline = Instant::now() + Duration::from_secs(wait_seconds.into());
         let (mut last, mut parking, mut pause) = (None, None, PAUSE_MIN);
+        let mut turn = None;
         loop {
             let partition = self.replicas.handle(self.router.partition_of_slot(slot));
             let mut watch = partition
                 .filter(|_| wait_seconds > 0)
                 .map(|partition| partition.ends.watch(id));
             let is_signalled = watch.is_some() && self.waiters.subscribe_end(slot, id).await;
-            let reading = read();
-            let known = match (reading.await, last.take()) {
+            let result = read().await;
+            drop(turn.take());
+            let known = match (result, last.take()) {
                 (Ok((record, true)), _) => return Ok(record),
                 (Ok((record, false)), _) => record,
                 // A wait outlasts an election. What it read before was true during the request.
@@ -66,6 +68,12 @@ impl Jobs {
                 () = ended => {}
                 () = sleep_until(deadline.min(Instant::now() + pause)) => {}
             }
+            turn = tokio::select! {
+                biased;
+                turn = self.replicas.memory().read_turn(self.router.partition_of_slot(slot)) => Some(turn),
+                () = &mut stop => return Ok(known),
+                () = sleep_until(deadline) => return Ok(known),
+            };
             last = Some(known);
         }
     }

@@ -1,5 +1,7 @@
 //! Divides a process's memory. See `docs/internals/memory.md`.
 
+use laneway_storage::rows::SledRowStore;
+
 const MIB: u64 = 1 << 20;
 
 /// Stored state and one request may take this many fortieths of the process: 85%, less an eighth for the
@@ -70,7 +72,7 @@ impl From<u64> for Peak {
     }
 }
 
-/// The sizes that follow from the process's limit and the account's total. All but `backups` are bytes.
+/// The sizes that follow from the process's limit and the account's total. All but the last two are bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryPlan {
     /// `u64::MAX` bytes if there is none.
@@ -81,6 +83,8 @@ pub struct MemoryPlan {
     pub stored: u64,
     /// The default of each of the four caches.
     pub cache: u64,
+    /// The row store's part of the cache of payload locations. It is 0 if the node is too small to open one.
+    pub row_store: u64,
     /// The default of the caps on bodies, responses and tyo-mq buffers.
     pub cap: u64,
     /// While the process holds more than this, a class stops growing once it has `unthrottled`.
@@ -106,6 +110,8 @@ pub struct MemoryPlan {
     pub timers: u64,
     /// How many backups may run. Each buffers about 12 MiB.
     pub backups: u16,
+    /// How many waiting readers may read one partition at once. Each reserves a few hundred KiB.
+    pub read_turns: usize,
 }
 
 impl MemoryPlan {
@@ -120,12 +126,15 @@ impl MemoryPlan {
         let in_flight = (total / 4).max(total.div_ceil(2).min(80 * MIB));
         // A small account does not make the program smaller.
         let watermark = total.saturating_add(total / 9).max(192 * MIB);
+        let cache = size / 16;
+        let has_row_store = cache >= 2 * SledRowStore::MEMORY_BYTES;
         Self {
             limit,
             size,
             total,
             stored: total - in_flight,
-            cache: size / 16,
+            cache,
+            row_store: u64::from(has_row_store) * SledRowStore::MEMORY_BYTES,
             cap: size / 8,
             watermark: watermark.min(planned / 3 * 2).max(total),
             unthrottled: total / 8,
@@ -142,6 +151,7 @@ impl MemoryPlan {
             topic_copies: (total / 8).min(64 * MIB),
             timers: total / 64,
             backups: u16::try_from(total / (64 * MIB)).unwrap_or(u16::MAX).max(2),
+            read_turns: (total / (16 * MIB)).clamp(2, 256) as usize,
         }
     }
 
@@ -163,6 +173,11 @@ impl MemoryPlan {
             Class::Scan => self.total / 3,
             Class::Read => self.total / 2,
         }
+    }
+
+    /// What waiting readers may hold beside `stored` bytes. They mostly borrow unused room of stored state.
+    pub fn readers(&self, stored: u64) -> u64 {
+        (self.total - self.stored) / 4 + self.stored.saturating_sub(stored) / 8 * 7
     }
 
     /// The claim of a page of messages. Each may be as large as a body, so only four pages load at once.
@@ -256,6 +271,12 @@ mod tests {
             ];
             assert_eq!(found.map(|bytes| bytes / MIB), expected, "{plan:?}");
         }
+    }
+
+    #[test]
+    fn only_a_node_with_room_for_it_has_a_row_store() {
+        let row_store = |mib| plan(mib, false).row_store / MIB;
+        assert_eq!([64, 512, 1024, 2048].map(row_store), [0, 0, 0, 48]);
     }
 
     #[test]

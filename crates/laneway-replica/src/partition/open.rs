@@ -93,6 +93,7 @@ fn open_stores(id: PartitionId, recovery: &Recovery<'_>) -> Result<Stores, OpenE
     } = recovery;
     let options = PayloadOptions {
         runs_in_memory_max: context.storage.runs_in_memory_max,
+        may_spill: context.memory.plan().row_store > 0,
         ..PayloadOptions::default()
     };
     let payloads = PayloadStore::open_with_ancestors(

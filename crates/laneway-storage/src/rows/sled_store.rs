@@ -10,8 +10,8 @@ use sled::Db;
 use super::{ROW_BATCH_MAX, RowChange, RowStore, RowStoreError, StoredRow};
 use crate::vfs::{RealVfs, Vfs};
 
-/// Bytes of pages that sled keeps in memory.
-const CACHE_BYTES: u64 = 32 * 1024 * 1024;
+/// Bytes of pages that sled keeps in memory. It counts their size on disk, and they take several times that.
+const CACHE_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A sled database, empty whenever it is opened. One per node; each partition has keys of its own.
 ///
@@ -32,6 +32,9 @@ struct State {
 }
 
 impl SledRowStore {
+    /// The memory to plan for a store that has rows: the empty database, its cache and a batch.
+    pub const MEMORY_BYTES: u64 = 48 * 1024 * 1024;
+
     /// Opens an empty store, and deletes everything in `dir`, so corruption from an earlier process is
     /// harmless.
     ///

@@ -88,7 +88,7 @@ impl Jobs {
                     ..after
                 },
                 events: Vec::new(),
-                status,
+                status: trimmed(status),
                 version: None,
                 repeat: None,
                 watch: None,
@@ -102,6 +102,16 @@ impl Jobs {
 fn job_hash(status: &JobStatus) -> NonZeroU32 {
     let hash = hash64(&(status.job.id, status.job.record.message));
     NonZeroU32::MIN | u32::try_from(hash >> 32).expect("the upper half fits")
+}
+
+/// Drops what no event tells, and copies the progress, which may be a slice of a much larger buffer.
+fn trimmed(status: JobStatus) -> JobStatus {
+    JobStatus {
+        arguments: None,
+        signal: None,
+        progress: status.progress.as_deref().map(Bytes::copy_from_slice),
+        ..status
+    }
 }
 
 fn owner(status: &JobStatus) -> Option<SenderId> {
@@ -125,7 +135,7 @@ impl Follower<'_> {
         self.status.bytes() + (spans * size_of::<Span>()) as u64
     }
 
-    /// Waits a few seconds at most, and reads a page. It may have no events.
+    /// Waits for a change, or a few seconds, and then for its turn to read a page. It may have no events.
     pub fn next_events(&mut self) -> Response<'_, Vec<(EventId, JobEvent)>> {
         Box::pin(async move {
             let pause = std::mem::take(&mut self.pause);
@@ -134,12 +144,26 @@ impl Follower<'_> {
                 Some((_, watch)) => drop(timeout(pause, watch.ended()).await),
                 None => sleep(pause).await,
             }
-            match self.repeat.take() {
-                Some(spans) => self.read_repeat(spans).await?,
-                None => self.read_output().await?,
-            }
+            let jobs = self.messages;
+            let partition = jobs.router.partition_of_slot(self.id.slot());
+            let _turn = jobs.replicas.memory().read_turn(partition).await;
+            // Boxed, so that a follower that waits does not hold the state of a read.
+            Box::pin(self.read_events()).await?;
             Ok(std::mem::take(&mut self.events))
         })
+    }
+
+    async fn read_events(&mut self) -> Result<(), RequestError> {
+        if let Some(spans) = self.repeat.take() {
+            return self.read_repeat(spans).await;
+        }
+        let had_ended = self.status.job.record.end.is_some();
+        self.read_output().await?;
+        // In the same turn, or all followers of a job would wait for their next turn with its result.
+        if !had_ended && self.status.job.record.end.is_some() {
+            self.read_output().await?;
+        }
+        Ok(())
     }
 
     async fn read_output(&mut self) -> Result<(), RequestError> {
@@ -185,7 +209,7 @@ impl Follower<'_> {
         if identity(&status) != identity(&self.status) {
             return Err(job_not_found());
         }
-        Ok(status)
+        Ok(trimmed(status))
     }
 
     async fn read_repeat(&mut self, mut spans: VecDeque<Span>) -> Result<(), RequestError> {

@@ -118,6 +118,36 @@ fn parked_long_polls_are_refused() {
 }
 
 #[test]
+fn waiting_readers_are_refused_before_other_requests() {
+    let table = Table::read();
+    let node = start(&table);
+    for route in table.charging("readers") {
+        let parked = node.send(&node.sample(route));
+        node.wait_for_use(route, "readers", |bytes| bytes >= 32 << 10);
+        drop(parked);
+        node.wait_for_use(route, "readers", |bytes| bytes == 0);
+    }
+    let route = table
+        .charging("readers")
+        .find(|route| route.name.ends_with("/events"));
+    let (route, mut followers) = (route.unwrap(), Vec::new());
+    let refusal = loop {
+        let follower = node.send(&node.sample(route));
+        if status(&follower) != 200 {
+            break Response::read(follower);
+        }
+        followers.push(follower);
+        assert!(followers.len() < 2 * SOCKETS, "{route} is never refused");
+    };
+    assert!(
+        refusal.is_refusal_of(route) && refusal.body.contains("followers"),
+        "{refusal}"
+    );
+    node.check_essentials(&node.prepare_essentials());
+    node.check_peak();
+}
+
+#[test]
 fn names_and_subscriptions_of_tyo_sockets_are_refused() {
     let table = Table::read();
     let node = start(&table);

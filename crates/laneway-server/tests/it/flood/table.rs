@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-const KINDS: [&str; 12] = [
+const KINDS: [&str; 13] = [
     "nothing",
     "connections",
+    "readers",
     "requests",
     "responses",
     "slow-readers",

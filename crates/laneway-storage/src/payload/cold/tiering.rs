@@ -150,7 +150,8 @@ impl PayloadStore {
             let slot = index
                 .slot(FileId::Backlog(number))
                 .expect("only maintenance deletes files");
-            if index.suits_rows(index.file(slot).refs, state.files[&number].blocks) {
+            let blocks = state.files[&number].blocks;
+            if self.shared.options.may_spill && index.suits_rows(index.file(slot).refs, blocks) {
                 return false;
             }
             // First, so that readers always find each message.
@@ -197,7 +198,8 @@ impl PayloadStore {
             counting.last = number;
             let blocks = maintenance.cold.files.get(&number).map_or(0, |file| file.blocks);
             counting.debt += blocks;
-            if let Err(error) = self.count(number, blocks, has_deletions && !maintenance.rows.failed) {
+            let may_spill = self.shared.options.may_spill && has_deletions && !maintenance.rows.failed;
+            if let Err(error) = self.count(number, blocks, may_spill) {
                 let error = self.note_damage(error);
                 tracing::debug!(partition = %self.shared.partition, %error, "cannot count a backlog file");
             }

@@ -140,12 +140,21 @@ impl PayloadStore {
                     if weight <= runs_max {
                         return Ok(());
                     }
-                    index.files_in_memory().map(|(number, _)| number).min()
+                    let numbers: BTreeSet<u64> = index.files_in_memory().map(|(number, _)| number).collect();
+                    drop(index);
+                    // Without rows, a file stays in memory until an index file covers it.
+                    let indexed = self.indexed_files();
+                    let can_leave = |number: &u64| self.shared.options.may_spill || indexed.contains(number);
+                    numbers.into_iter().find(can_leave)
                 }
             };
             let Some(number) = next else { return Ok(()) };
             if maintenance.rows.unfinished.is_none() && self.make_cold(&maintenance.cold, number) {
                 continue;
+            }
+            if !self.shared.options.may_spill {
+                // A reader has just found its index file damaged.
+                return Ok(());
             }
             maintenance.rows.unfinished = Some(number);
             self.spill_file(number)?;

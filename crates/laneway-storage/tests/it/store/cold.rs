@@ -52,8 +52,9 @@ proptest! {
     fn store_with_cold_files_agrees_with_its_twin(
         actions in prop::collection::vec(action(), 1..120),
         runs_in_memory_max in prop::sample::select(vec![1, 40, 120]),
+        may_spill in any::<bool>(),
     ) {
-        run(history(PayloadOptions { runs_in_memory_max, ..COLD }, 60), actions);
+        run(history(PayloadOptions { runs_in_memory_max, may_spill, ..COLD }, 60), actions);
     }
 }
 
@@ -113,6 +114,28 @@ fn cold_file_moves_to_rows_while_it_is_consumed_and_then_goes() {
     }
     world.store.compact().unwrap();
     assert!(files(&world, ".backlog").is_empty() && files(&world, ".index").is_empty());
+}
+
+#[test]
+fn store_that_may_not_spill_writes_no_row_and_still_frees_memory_and_files() {
+    let options = PayloadOptions {
+        may_spill: false,
+        ..COLD
+    };
+    let mut world = history(options, 100).reopen();
+    for lane in 0..3 {
+        world.run(Op::Trim { lane, count: 3 }).unwrap();
+        grow(&mut world, [0, 1, 2], 10);
+        world.store.compact().unwrap();
+        let stats = world.store.stats();
+        assert!(stats.runs_in_memory < 20 && stats.runs_in_rows == 0, "{stats:?}");
+        world.check();
+    }
+    for lane in 0..3 {
+        world.run(Op::Trim { lane, count: 250 }).unwrap();
+    }
+    world.store.compact().unwrap();
+    assert!(files(&world, ".backlog").is_empty());
 }
 
 #[test]

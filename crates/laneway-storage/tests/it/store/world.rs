@@ -27,6 +27,7 @@ pub(crate) const OPTIONS: PayloadOptions = PayloadOptions {
     runs_in_memory_max: 10_000,
     block_bytes_max: 600,
     backlog_file_bytes_max: 24 * 1024,
+    may_spill: true,
 };
 
 /// The same, with nearly everything in the row store.

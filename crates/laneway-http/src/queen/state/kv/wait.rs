@@ -13,6 +13,7 @@ use super::request::{KV, check_key, check_namespace, key, too_many_keys};
 use super::results::row;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::gateway::reader::Reader;
 use crate::json;
 
 pub(crate) async fn wait(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -37,12 +38,16 @@ pub(crate) async fn wait(gateway: Gateway, request: Request) -> Result<Response,
             version: known.version,
         });
     }
-    let wait = Duration::from_millis(given.wait_ms);
+    let reader = Reader::admit_if(given.wait_ms > 0, &gateway);
+    let wait = Duration::from_millis(if reader.is_ok() { given.wait_ms } else { 0 });
     let changed = gateway
         .node
         .state()
         .wait(&keys, wait, Box::pin(gateway.closing()))
         .await?;
+    if changed.found.is_empty() && changed.missing.is_empty() {
+        reader?;
+    }
     let mut body = KvChanges::default();
     for found in &changed.found {
         let row = row(found, Fetch::IfRoom)?;

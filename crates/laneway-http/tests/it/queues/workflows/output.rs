@@ -3,6 +3,7 @@
 mod access;
 mod ids;
 mod packs;
+mod share;
 
 use std::time::Duration;
 
@@ -392,7 +393,6 @@ async fn follower_that_reads_nothing_holds_one_chunk_and_delays_nobody() {
     create(broker, json!({"name": "q"})).await;
     let message = &start_job(broker).await;
     let used = |kind| node.memory().used_bytes(kind);
-    let before = used(MemoryKind::Connections);
     let slow = open(broker, message, "").await;
     let value = "x".repeat(1_000);
     for at in 0..2 {
@@ -400,8 +400,8 @@ async fn follower_that_reads_nothing_holds_one_chunk_and_delays_nobody() {
     }
     ack(broker, "q", message, Value::Null).await;
     assert_eq!(events(broker, message).await.len(), 2_002);
-    let held = || used(MemoryKind::Connections).saturating_sub(before);
-    until(async || (48 << 10..128 << 10).contains(&held()) && used(MemoryKind::Responses) == 0).await;
+    let held = || used(MemoryKind::Readers);
+    until(async || (40 << 10..128 << 10).contains(&held()) && used(MemoryKind::Responses) == 0).await;
     drop(slow);
     until(async || held() == 0).await;
 }
