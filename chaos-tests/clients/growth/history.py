@@ -135,7 +135,8 @@ def job(batch: int, at: int) -> dict[str, Any]:
 
 
 class History:
-    def __init__(self, node: Node, count: int, queues: int) -> None:
+    def __init__(self, node: Node, count: int, queues: int, lists: dict[str, list[Any]]) -> None:
+        self.lists = lists
         self.node, self.batches, self.queues = node, count // BATCH, queues
         self.count = self.batches * BATCH
         self.ids: list[str] = []
@@ -158,10 +159,18 @@ class History:
         left = BATCH
         while left:
             got = self.node.call("POST", queue + "/receive", {"maxMessages": left, "waitTime": 10})
+            self.append(queue, got["messages"])
             receipts = [{"receipt": message["receipt"], "result": 1} for message in got["messages"]]
             if receipts:
                 self.node.call("POST", queue + "/ack", {"receipts": receipts})
             left -= len(receipts)
+
+    def append(self, queue: str, messages: list[Any]) -> None:
+        for name, entries in self.lists.items():
+            for at, entry in enumerate(entries if messages else []):
+                items = [{"receipt": it["receipt"], "at": at, name: [entry]} for it in messages]
+                results = self.node.call("POST", queue + "/append", {"receipts": items})["results"]
+                assert all(result["ok"] for result in results), results
 
     def fill(self) -> None:
         def finish_share(first: int) -> None:
@@ -179,8 +188,9 @@ class History:
         def each() -> float:
             return (self.node.stored_bytes() - idle) / self.count
 
+        most = 7 if any(self.lists.values()) else 4
         wait_until(lambda: each() <= 4, 70)
-        self.report("bytes of memory for a job", each(), 4 if self.count >= SMALL_HISTORY else None)
+        self.report("bytes of memory for a job", each(), most if self.count >= SMALL_HISTORY else None)
 
     def list_page(self, query: str) -> float:
         """Returns the milliseconds until it has a hundred jobs."""
@@ -282,6 +292,8 @@ def main() -> None:
     add("binary", type=Path, help="the broker")
     add("count", type=int, help="the jobs to finish, at least 1000")
     add("--queues", type=int, default=1, help="spread the jobs over so many queues")
+    add("--memos", type=int, default=0, help="each job stores so many memos of 20 characters")
+    add("--outputs", type=int, default=0, help="each job emits so many values of 20 characters")
     add("--memory", default="512MiB", help="the node's process_bytes_max")
     add("--old", type=Path, metavar="BINARY", help="finish the jobs on this earlier release, and then upgrade")
     add("--port", type=int, default=6632)
@@ -291,7 +303,11 @@ def main() -> None:
         parser.error("give at least 1000 jobs and one queue")
     with tempfile.TemporaryDirectory(dir=options.dir) as folder:
         node = Node(options.binary.absolute(), Path(folder).absolute(), options.port, options.memory)
-        history = History(node, options.count, options.queues)
+        lists = {
+            "memos": [{"key": f"call-{at}", "value": "x" * 20} for at in range(options.memos)],
+            "output": [{"value": "x" * 20}] * options.outputs,
+        }
+        history = History(node, options.count, options.queues, lists)
         try:
             run(node, history, options.old and options.old.absolute())
         finally:
