@@ -3,6 +3,7 @@
 
 mod nesting;
 mod node;
+mod running;
 mod sockets;
 mod table;
 
@@ -125,6 +126,7 @@ fn every_write_that_stores_is_charged_and_refused_at_the_limit() {
     let table = Table::read();
     let node = Node::with_fixtures(&table, "setup");
     let leased = node.prepare_essentials();
+    let jobs = running::start_jobs(&node);
     let (mut routes, mut socket) = (Vec::new(), node.connect_tyo());
     socket.confirm("SUBSCRIBE", &crate::tyo::subscription());
     for kind in STORED_KINDS {
@@ -147,6 +149,7 @@ fn every_write_that_stores_is_charged_and_refused_at_the_limit() {
     let stored: u64 = STORED_KINDS.iter().map(|kind| node.used(kind)).sum();
     assert!((TOTAL_BYTES / 4..TOTAL_BYTES).contains(&stored), "{stored}");
     sockets::check_stored_events_are_refused(&node, &table, &mut socket);
+    running::finish_jobs(&node, &jobs);
     node.check_essentials(&leased);
     node.check_peak();
 }

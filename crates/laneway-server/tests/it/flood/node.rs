@@ -32,7 +32,7 @@ pub(super) struct Node {
     /// What `{name}` stands for in the table.
     variables: Vec<(String, String)>,
     numbers: AtomicU64,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 pub(super) struct Response {
@@ -53,18 +53,32 @@ impl Node {
         std::fs::write(directory.path().join("master.key"), "07".repeat(32)).unwrap();
         let settings = format!("memory_bytes_max = {TOTAL_BYTES}\n{SETTINGS}");
         write_cluster(directory.path(), &[1], "partitions = 2\n", &settings).unwrap();
+        let mut node = Self::start(directory);
+        for group in groups.split(' ') {
+            node.run_fixtures(table, group);
+        }
+        node
+    }
+
+    /// Kills the node, and starts it with one more setting.
+    pub(super) fn restart_with(self, setting: &str) -> Self {
+        self.broker.into_inner().kill();
+        let file = self.directory.path().join("1.toml");
+        let settings = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(file, format!("{setting}\n{settings}")).unwrap();
+        Self::start(self.directory)
+    }
+
+    fn start(directory: TempDir) -> Self {
         let broker = Broker::node(directory.path(), 1);
-        let mut node = Self {
+        let node = Self {
             address: broker.url.trim_start_matches("http://").to_owned(),
             broker: Mutex::new(broker),
             variables: Vec::new(),
             numbers: AtomicU64::new(0),
-            _directory: directory,
+            directory,
         };
         eventually(|| (node.call("GET /readyz", "").status == 200).then_some(()));
-        for group in groups.split(' ') {
-            node.run_fixtures(table, group);
-        }
         node
     }
 
@@ -179,7 +193,7 @@ impl Node {
     }
 
     #[track_caller]
-    fn expect(&self, line: &str, body: &str) -> Response {
+    pub(super) fn expect(&self, line: &str, body: &str) -> Response {
         let response = self.call(line, body);
         assert!(response.status < 300, "{line}: {response}");
         response
@@ -314,7 +328,7 @@ impl Response {
         Self { status, body }
     }
 
-    fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap()
     }
 
