@@ -6,6 +6,7 @@
 mod command;
 mod decimal;
 mod key;
+mod key_pack;
 mod messages;
 mod record;
 
@@ -15,6 +16,8 @@ pub use command::{
 };
 pub use decimal::Decimal;
 pub use key::{Key, Kind, LOCK_NAMESPACE, StreamScope};
+pub(crate) use key_pack::lifetime;
+pub use key_pack::{KeyLookups, KeyPack, KeyPackPlan, NewKeyPack, PackedValue, UnpackedKey};
 pub use messages::{MessageFailure, MessagePart, PreparedMessages};
 pub(crate) use record::{Changes, Moved};
 pub use record::{

@@ -1,8 +1,10 @@
 //! The state store: KV entries, locks, timers and stream state. Every change is a
 //! [transaction](crate::transactions), which may also ack and send on both kinds of queue.
 
+mod compaction;
 mod firing;
 pub(crate) mod listing;
+mod packing;
 mod sizes;
 pub(crate) mod streams;
 pub(crate) mod traces;
@@ -65,11 +67,17 @@ impl State {
         }
     }
 
-    /// Starts the background task that fires timers.
+    /// Starts the background tasks that fire timers, pack keys and compact values.
     pub(crate) fn spawn_tasks(self: &Arc<Self>, runner: &Runner) {
         let replicas = &self.lanes.replicas;
         runner.on_partition_leaders(Task::Timers, replicas, self, |state, partition| {
             Box::pin(firing::fire_timers(state, partition))
+        });
+        runner.on_partition_leaders(Task::ValueCompaction, replicas, self, |state, partition| {
+            Box::pin(compaction::compact_values(state, partition))
+        });
+        runner.on_partition_leaders(Task::KeyPacks, replicas, self, |state, partition| {
+            Box::pin(packing::pack_keys(&state.lanes.replicas, partition))
         });
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod commit;
 mod key_waiters;
 pub(crate) mod lane_part;
 mod overdue;
+mod packed_keys;
 mod plan;
 pub(crate) mod request;
 mod run;

@@ -290,6 +290,9 @@ impl Model {
             Command::State(StateCommand::Transact(transaction)) => {
                 self.transact(*transaction).unwrap_or_else(Reply::Refused)
             }
+            Command::State(StateCommand::PackKeys(packs)) => self.pack_keys(packs),
+            Command::State(StateCommand::UnpackKeys(keys)) => self.unpack_keys(keys),
+            Command::State(StateCommand::PinValues(_)) => Reply::Ticked,
             Command::State(_) => unreachable!("streams are not modelled"),
             Command::Split(split) => Reply::Split(self.split(split)),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),

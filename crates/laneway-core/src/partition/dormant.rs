@@ -259,7 +259,10 @@ impl PartitionMachine {
                 }
             }
             StateCommand::Claim(claim) => self.wake_all(claim.lanes.iter().copied()),
-            StateCommand::DropStreamState { .. } => {}
+            StateCommand::DropStreamState { .. }
+            | StateCommand::PinValues(_)
+            | StateCommand::PackKeys(_)
+            | StateCommand::UnpackKeys(_) => {}
         }
     }
 

@@ -106,6 +106,9 @@ impl Tables {
                 Some(StateRow::Record(record)) => {
                     Weight::of_key(&record.key, row_bytes(Some(&record)) + room_to_fire(&record.key))
                 }
+                Some(StateRow::KeyPack(pack)) => {
+                    Weight::of_key(&pack.first, row_bytes(Some(&*pack)) + ROW_BYTES)
+                }
                 row => Weight::unowned(row_bytes(row.as_ref())),
             },
         }
@@ -307,7 +310,9 @@ impl PartitionMachine {
             | Command::Trim(_)
             | Command::ReclaimLanes(_)
             | Command::MakeLanesDormant(_)
-            | Command::State(StateCommand::DropStreamState { .. })
+            | Command::State(StateCommand::DropStreamState { .. } | StateCommand::PinValues(_))
+            // A deletion may need its key unpacked, and whatever stays is packed again.
+            | Command::State(StateCommand::PackKeys(_) | StateCommand::UnpackKeys(_))
             // The catalog or the first phase has admitted these.
             | Command::PutQueue(_)
             | Command::RegisterGroup(_)

@@ -57,6 +57,9 @@ impl PartitionMachine {
                 | MessageCommand::MakeJobsDormant(_),
             )
             | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })
+            | Command::State(
+                StateCommand::PinValues(_) | StateCommand::PackKeys(_) | StateCommand::UnpackKeys(_),
+            )
             | Command::Claim(_)
             | Command::Extend(_)
             | Command::ReleaseClaim(_)

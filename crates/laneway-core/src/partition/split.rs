@@ -123,6 +123,7 @@ impl PartitionMachine {
                 Some(slot)
             }
             RowKey::State(StateKey::Record(id)) => Some(id.slot),
+            RowKey::State(StateKey::KeyPack(id)) => Some(id.slot),
             RowKey::Lane(lane)
             | RowKey::LaneStart(lane)
             | RowKey::LanePack(_, lane)

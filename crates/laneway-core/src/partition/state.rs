@@ -6,6 +6,7 @@
 
 mod cursors;
 mod evaluate;
+mod key_packs;
 mod locks;
 mod query;
 mod records;
@@ -44,6 +45,15 @@ impl PartitionMachine {
                 let stale = self.stale_stream_state(query, generation).take(DROP_MAX);
                 let more = self.delete_records(stale.cloned().collect()) == DROP_MAX;
                 Outcome::reply(Reply::Swept { more })
+            }
+            StateCommand::PinValues(heads) => self.pin_values(&heads),
+            StateCommand::PackKeys(packs) => {
+                packs.into_iter().for_each(|pack| self.pack_keys(pack));
+                Outcome::reply(Reply::Ticked)
+            }
+            StateCommand::UnpackKeys(keys) => {
+                keys.into_iter().for_each(|key| self.unpack_key(key));
+                Outcome::reply(Reply::Ticked)
             }
         }
     }
@@ -128,7 +138,7 @@ impl PartitionMachine {
         checked.map_err(Reply::Refused)?;
         let evaluated = self
             .check_messages(parts)
-            .and_then(|()| self.evaluate(state, self.stamps()));
+            .and_then(|()| self.evaluate(state, &[], self.stamps()));
         Ok(evaluated.map_err(|rejection| Reply::State(StateReply::Rejected(rejection)))?)
     }
 
@@ -241,6 +251,7 @@ impl PartitionMachine {
                 .take_while(|record| record.id.is_expired(now))
         });
         self.delete_records(expired.take(self.limits.expire_max as usize).cloned().collect());
+        self.expire_key_packs();
     }
 
     /// Deletes the stream state of a lane that is being dropped.

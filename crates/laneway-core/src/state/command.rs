@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Decimal, Key, MessageFailure, MessagePart, Record};
+use super::{Decimal, Key, MessageFailure, MessagePart, NewKeyPack, Record, UnpackedKey};
 use crate::command::{Block, Bundle, PrepareBundle, RequestKey, WithNacks};
 use crate::ids::{LaneId, LeaseId, Offset, QueueId, Slot};
+use crate::messages::jobs::PackId;
 use crate::reply::Bundled;
 use crate::time::Stamps;
 
@@ -21,6 +22,27 @@ pub enum StateCommand {
     },
     /// Like `Transact`, with at most one part for each message queue.
     TransactMessages(Box<Transaction>, Vec<MessagePart>),
+    /// Moves the head of each slot's values up to this offset, and pins the live values that it passes.
+    PinValues(Vec<(Slot, Offset)>),
+    /// Moves records to key packs. Needs feature level 10.
+    PackKeys(Vec<NewKeyPack>),
+    /// Gives packed keys their own rows again.
+    UnpackKeys(Vec<UnpackedKey>),
+}
+
+impl StateCommand {
+    /// Its ranges of the entry's blob, unless it is a transaction.
+    pub fn pack_blocks_mut(&mut self) -> Vec<&mut Block> {
+        match self {
+            Self::PackKeys(packs) => packs.iter_mut().map(|pack| &mut pack.block).collect(),
+            Self::UnpackKeys(keys) => keys.iter_mut().map(|key| &mut key.block).collect(),
+            Self::Transact(_)
+            | Self::TransactMessages(..)
+            | Self::Claim(_)
+            | Self::DropStreamState { .. }
+            | Self::PinValues(_) => Vec::new(),
+        }
+    }
 }
 
 /// A transaction that uses the state store, as far as it concerns one partition.
@@ -260,4 +282,8 @@ pub enum Rejection {
     Move(u32),
     /// The message part with this index cannot be applied.
     Messages(u32, MessageFailure),
+    /// These packs may hold these keys, and must be read first. `apply` never gives this or the next.
+    Unsearched(Vec<(PackId, Key)>),
+    /// These records must be unpacked first.
+    Packed(Vec<Arc<Record>>),
 }

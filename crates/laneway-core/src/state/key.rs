@@ -10,6 +10,9 @@ use crate::ids::{LaneId, SLOTS, Slot};
 /// The KV namespace of lock permits, which clients may read.
 pub const LOCK_NAMESPACE: &str = "queen-locks";
 
+/// Celery puts this between an application's prefix and a task's id.
+const RESULT_MARK: &str = "celery-task-meta-";
+
 /// What a record takes in memory besides its key, in bytes. `apply` uses it, so it never changes.
 const RECORD_BYTES: u64 = 128;
 
@@ -80,6 +83,16 @@ impl Key {
 
     pub fn is_permit(&self) -> bool {
         self.kind() == Kind::Kv && self.scope() == LOCK_NAMESPACE
+    }
+
+    /// For a result of Celery, the key without the task's id. Only such keys move to a
+    /// [`KeyPack`](super::KeyPack), because they are read by name and hardly ever listed.
+    pub fn result_prefix(&self) -> Option<&str> {
+        if self.kind() != Kind::Kv || self.is_permit() {
+            return None;
+        }
+        let (_, id) = self.name().split_once(RESULT_MARK)?;
+        self.0.strip_suffix(id)
     }
 
     /// The lock and number of a permit's key.

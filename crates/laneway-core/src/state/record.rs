@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Decimal, Key, PreparedMessages};
+use super::{Decimal, Key, KeyPack, PreparedMessages};
 use crate::command::Block;
 use crate::ids::{BundleId, LaneId, Offset, Slot};
+use crate::messages::jobs::PackId;
 use crate::time::{Stamps, WallTime};
 
 /// The clock that a record's deadline is on.
@@ -77,6 +78,11 @@ pub enum Value {
     Number(Box<Decimal>),
     Permit(Box<Permit>),
     Postponed(Box<Postponed>),
+    /// An entry of a [`KeyPack`] in the record's slot. No row has such a value.
+    Packed {
+        frame: Offset,
+        index: u16,
+    },
 }
 
 impl Value {
@@ -84,7 +90,7 @@ impl Value {
         match self {
             Self::Stored(offset) => Some(*offset),
             Self::Postponed(postponed) => Some(postponed.offset),
-            Self::Pending(_) | Self::Number(_) | Self::Permit(_) => None,
+            Self::Pending(_) | Self::Number(_) | Self::Permit(_) | Self::Packed { .. } => None,
         }
     }
 }
@@ -128,6 +134,7 @@ pub enum StateKey {
     Record(RecordId),
     Prepared(BundleId),
     PreparedMessages(BundleId),
+    KeyPack(PackId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -136,6 +143,7 @@ pub enum StateRow {
     Record(Arc<Record>),
     Prepared(Arc<PreparedChanges>),
     PreparedMessages(Arc<PreparedMessages>),
+    KeyPack(Arc<KeyPack>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -1,6 +1,8 @@
 //! Listings and counts of the state store. Each partition is read at its own moment, so a page is not a
 //! snapshot.
 
+mod packed;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,6 +19,7 @@ use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use self::packed::Packs;
 use super::sizes::page_bytes;
 use super::{Fetch, Found, Response, SCHEDULES_NAMESPACE, StateStore};
 use crate::api::RequestError;
@@ -236,7 +239,8 @@ impl AtLeader for ListRecords {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let (partition, fetch, room) = (replicas.own_partition(group)?, self.fetch, self.room);
-        let (Listing { rows, next }, now) = self.find_after_commits(replicas, partition).await?;
+        let (page, packs, now) = self.find_after_commits(replicas, partition).await?;
+        let Listing { rows, next } = self.add_packed(partition, page, packs, now).await?;
         let (names, records): (Vec<_>, _) = rows
             .into_iter()
             .map(|(name, record)| (name, (record, fetch)))
@@ -247,7 +251,7 @@ impl AtLeader for ListRecords {
             room,
             frames: Bytes::new(),
         }
-        .run(partition)
+        .run_to_show(replicas, partition)
         .await?;
         let rows = names
             .into_iter()
@@ -266,10 +270,10 @@ impl ListRecords {
     /// Reads the page once the transactions that were in doubt at the start have ended. It ignores later
     /// ones, which were not decided when the listing began, so a stream of them cannot starve it.
     async fn find_after_commits(
-        self,
+        &self,
         replicas: &Replicas,
         partition: &PartitionHandle,
-    ) -> Result<(Listing<Arc<Record>>, Stamps), RequestError> {
+    ) -> Result<(Listing<Arc<Record>>, Packs, Stamps), RequestError> {
         // A gateway waits `leader_wait_ms` for a forwarded read, and the error should reach it before then.
         let timeout = Duration::from_millis(replicas.limits.leader_wait_ms / 4 * 3);
         let mut retry = RetryDeadline::new(&replicas.limits).no_longer_than(Instant::now() + timeout);
@@ -283,7 +287,10 @@ impl ListRecords {
                 if !pending.is_empty() {
                     return Err(pending);
                 }
-                Ok((request.find(running), running.now()))
+                let packs = running
+                    .machine
+                    .key_packs_to_list(&request.prefix, &request.start());
+                Ok((request.find(running), packs, running.now()))
             };
             match partition.look_linear(read).await? {
                 Ok(page) => return Ok(page),
@@ -299,11 +306,7 @@ impl ListRecords {
     /// partition. One that this partition coordinates is still undecided.
     fn in_doubt(&self, running: &Running, here: PartitionId) -> Vec<BundleId> {
         let machine = &running.machine;
-        let is_listed = |key: &Key| {
-            key.kind() == Kind::Kv
-                && key.as_str().starts_with(self.prefix.as_str())
-                && self.after.as_deref().is_none_or(|after| key.name() > after)
-        };
+        let is_listed = |key: &Key| key.kind() == Kind::Kv && self.includes(key);
         let is_participant = |id: &BundleId| machine.prepared(*id).is_some_and(|part| part.decider != here);
         machine
             .prepared_writers(is_listed)
@@ -311,15 +314,25 @@ impl ListRecords {
             .collect()
     }
 
-    fn find(&self, running: &Running) -> Listing<Arc<Record>> {
-        let (prefix, now, mut page) = (&self.prefix, running.now(), Listing::empty());
+    fn includes(&self, key: &Key) -> bool {
+        key.as_str().starts_with(self.prefix.as_str())
+            && self.after.as_deref().is_none_or(|after| key.name() > after)
+    }
+
+    /// The lowest key that the page may have.
+    fn start(&self) -> String {
         // No name lies between `after` and `after` with a NUL appended.
         let after = self
             .after
             .as_ref()
-            .map(|after| format!("{}\0{after}\0", prefix.kind_and_scope()));
-        let first = after.as_deref().unwrap_or_default().max(prefix.as_str());
-        let records = running.machine.records_from(first);
+            .map(|after| format!("{}\0{after}\0", self.prefix.kind_and_scope()));
+        after.unwrap_or_default().max(self.prefix.as_str().to_owned())
+    }
+
+    /// The page of the records in memory.
+    fn find(&self, running: &Running) -> Listing<Arc<Record>> {
+        let (prefix, now, mut page) = (&self.prefix, running.now(), Listing::empty());
+        let records = running.machine.records_from(&self.start());
         for (examined, record) in
             (1..).zip(records.take_while(|record| record.key.as_str().starts_with(prefix.as_str())))
         {

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::state::{
-    CursorMove, Extent, Key, MessagePart, Operation, Rejection, StatePart, StateReply,
+    CursorMove, Extent, Key, KeyLookups, MessagePart, Operation, Rejection, StatePart, StateReply,
 };
+use laneway_replica::Replicas;
 use laneway_replica::partition::{BundleAsk, PartitionHandle, Running};
 use laneway_replica::position::At;
 use laneway_storage::codec;
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Transactions;
 use super::key_waiters::Turn;
 use super::lane_part::TransactPart;
+use super::packed_keys;
 use super::request::{Fetch, Found};
 use super::values::Read;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -81,7 +83,7 @@ impl AtLeader<Transactions> for StateTransact {
         let lanes = &transactions.lanes;
         self.check_frames()?;
         if !self.frames.is_empty() {
-            lanes.replicas.check_disk()?;
+            self.lanes.check_disk(&lanes.replicas, self.frames.len())?;
         }
         let partition = lanes.replicas.own_partition(group)?;
         let ask = self.lanes.clone().resolve(&lanes.replicas, group).await?;
@@ -104,7 +106,7 @@ impl AtLeader<Transactions> for StateTransact {
             }
         }
         let reply = self.run_when_keys_are_free(transactions, partition, &ask).await?;
-        let found = self.read_values(partition, &reply.answer).await;
+        let found = self.read_values(&lanes.replicas, partition, &reply.answer).await;
         Ok((reply, found))
     }
 }
@@ -185,8 +187,9 @@ impl StateTransact {
         let keys = self.state.operations.iter().map(|operation| &operation.key);
         let mut awaited: Option<Key> = ask.prepare.and_then(|_| waiters.first_contended(keys));
         let mut turn: Option<Turn> = None;
+        let mut lookups = KeyLookups::default();
         loop {
-            match awaited {
+            match awaited.take() {
                 Some(key) if turn.as_ref().is_none_or(|turn| turn.key != key) => {
                     drop(turn);
                     turn = timeout_at(deadline, waiters.wait_for_turn(key)).await.ok();
@@ -199,12 +202,16 @@ impl StateTransact {
                     .look_at(|_| Reply::Refused(Refusal::BundlePending))
                     .await;
             }
-            match self.attempt(partition, ask).await? {
-                At {
-                    answer: Reply::State(StateReply::Rejected(Rejection::Held(key))),
-                    ..
-                } => awaited = Some(key),
-                reply => return Ok(reply),
+            let At { position, answer } = self.attempt(partition, ask, &lookups).await?;
+            match answer {
+                Reply::State(StateReply::Rejected(Rejection::Held(key))) => awaited = Some(key),
+                Reply::State(StateReply::Rejected(Rejection::Unsearched(places))) => {
+                    lookups = Box::pin(packed_keys::search(partition, lookups, places)).await?;
+                }
+                Reply::State(StateReply::Rejected(Rejection::Packed(records))) => {
+                    Box::pin(packed_keys::unpack(partition, records)).await?;
+                }
+                answer => return Ok(At { position, answer }),
             }
         }
     }
@@ -213,10 +220,11 @@ impl StateTransact {
         &self,
         partition: &Arc<PartitionHandle>,
         ask: &BundleAsk,
+        lookups: &KeyLookups,
     ) -> Result<At<Reply>, RequestError> {
         if self.is_read() {
-            let part = self.state.clone();
-            let read = move |running: &Running| running.machine.read_state(&part, running.now());
+            let (part, lookups) = (self.state.clone(), lookups.clone());
+            let read = move |running: &Running| running.machine.read_state(&part, &lookups, running.now());
             if let At {
                 position,
                 answer: Some(reply),
@@ -240,6 +248,7 @@ impl StateTransact {
                 self.state.clone(),
                 self.messages.clone(),
                 self.frames.clone(),
+                lookups.clone(),
                 self.lanes.transaction_has_acks(),
             )
             .await
@@ -247,6 +256,7 @@ impl StateTransact {
 
     async fn read_values(
         &self,
+        replicas: &Replicas,
         partition: &PartitionHandle,
         reply: &Reply,
     ) -> Result<Vec<Found>, RequestError> {
@@ -269,6 +279,6 @@ impl StateTransact {
             room: self.room,
             frames: self.frames.clone(),
         };
-        read.run(partition).await?.into_iter().collect()
+        read.run_to_show(replicas, partition).await?.into_iter().collect()
     }
 }

@@ -259,6 +259,8 @@ fn rejected(route: Route, plan: &Plan<'_>, part: &Part, rejection: Rejection) ->
     match rejection {
         Rejection::Held(_)
         | Rejection::LaneHeld
+        | Rejection::Unsearched(_)
+        | Rejection::Packed(_)
         | Rejection::Messages(_, MessageFailure::Queue(KeyPending)) => {
             AttemptError::Refused(route, Refusal::BundlePending)
         }

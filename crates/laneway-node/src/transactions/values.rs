@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use laneway_core::state::{Record, TimerMessage, Value, value_lane};
+use laneway_core::ids::{Offset, Slot};
+use laneway_core::messages::jobs::PackId;
+use laneway_core::state::{Clock, PackedValue, Record, TimerMessage, Value, value_lane};
 use laneway_core::time::{Stamps, WallTime};
 use laneway_raft::read_blocking;
+use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Stores};
 use laneway_storage::{Buffer, codec};
 
 use super::request::{Fetch, Found};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::messages::controls::deliver_at::clock_offset;
 use crate::routing::unreadable;
 
 /// Further values of one read share a [`Buffer`], because the allocator would keep them after the response,
@@ -28,6 +32,26 @@ pub(crate) struct Read {
 }
 
 impl Read {
+    /// Like [`Self::run`], for a client: the due times of timers are converted to the cluster clock.
+    pub(crate) async fn run_to_show(
+        self,
+        replicas: &Replicas,
+        partition: &PartitionHandle,
+    ) -> Result<Vec<Result<Found, RequestError>>, RequestError> {
+        let mut all = self.run(partition).await?;
+        let is_timer = |found: &&mut Found| found.record.id.clock == Clock::Due;
+        let timers = Vec::from_iter(all.iter_mut().flatten().filter(is_timer));
+        // The request may be committed already, so it must not fail here.
+        if !timers.is_empty()
+            && let Ok(offset) = clock_offset(replicas, partition).await
+        {
+            for timer in timers {
+                timer.deadline = timer.deadline.map(|due| offset.to_clock(due));
+            }
+        }
+        Ok(all)
+    }
+
     /// One result for each record. The outer error means that nothing could be read.
     pub(crate) async fn run(
         self,
@@ -35,7 +59,8 @@ impl Read {
     ) -> Result<Vec<Result<Found, RequestError>>, RequestError> {
         let stores = partition.stores()?;
         let needs_disk = |(record, fetch): &(Arc<Record>, Fetch)| {
-            *fetch != Fetch::Nothing && record.value.offset().is_some()
+            *fetch != Fetch::Nothing
+                && (record.value.offset().is_some() || matches!(record.value, Value::Packed { .. }))
         };
         if !self.records.iter().any(needs_disk) {
             return Ok(self.read_all(&stores));
@@ -93,18 +118,32 @@ impl Read {
                 .ok_or_else(replaced)?;
             return Ok(Some((self.now.wall, frame.payload)));
         }
-        let Some(offset) = record.value.offset() else {
-            return Ok(None);
-        };
-        let read = stores
-            .payloads
-            .read(value_lane(record.id.slot), offset, offset.plus(1), u64::MAX);
-        let message = read
-            .map_err(|error| unreadable(&error))?
-            .pop()
-            .ok_or_else(replaced)?;
-        Ok(Some((message.wall, message.payload)))
+        let slot = record.id.slot;
+        if let Value::Packed { frame, index } = record.value {
+            let mut entries = read_key_pack(stores, PackId { slot, frame })?.into_iter();
+            let entry = entries.nth(index.into()).ok_or_else(replaced)?;
+            return Ok(Some((entry.time, entry.value)));
+        }
+        let offset = record.value.offset();
+        offset.map(|offset| read_frame(stores, slot, offset)).transpose()
     }
+}
+
+fn read_frame(stores: &Stores, slot: Slot, offset: Offset) -> Result<(WallTime, Bytes), RequestError> {
+    let read = stores
+        .payloads
+        .read(value_lane(slot), offset, offset.plus(1), u64::MAX);
+    let message = read
+        .map_err(|error| unreadable(&error))?
+        .pop()
+        .ok_or_else(replaced)?;
+    Ok((message.wall, message.payload))
+}
+
+/// All entries of a key pack, which stays readable for some seconds after it is gone. It blocks.
+pub(crate) fn read_key_pack(stores: &Stores, id: PackId) -> Result<Vec<PackedValue>, RequestError> {
+    let (_, frame) = read_frame(stores, id.slot, id.frame)?;
+    codec::decode(&frame).map_err(|error| unreadable(&error))
 }
 
 fn without_payload((wall, stored): (WallTime, Bytes)) -> Result<(WallTime, Bytes), RequestError> {

@@ -155,6 +155,8 @@ pub struct PartitionHandle {
     pub next_timer: watch::Sender<Option<WallTime>>,
     /// When the first message of a message queue is due or may expire, while this replica serves.
     pub next_message_due: watch::Sender<Option<WallTime>>,
+    /// Whether KV entries in memory may move to key packs.
+    pub has_packable_keys: watch::Sender<bool>,
     pub ends: Ends,
     pub occupancy: Occupancy,
     pub(crate) is_disk_low: AtomicBool,
@@ -197,6 +199,7 @@ impl PartitionHandle {
             stored: watch::Sender::new(0),
             next_timer: watch::Sender::new(None),
             next_message_due: watch::Sender::new(None),
+            has_packable_keys: watch::Sender::new(false),
             ends: Ends::default(),
             occupancy: Occupancy::default(),
             is_disk_low: AtomicBool::new(false),

@@ -56,7 +56,7 @@ impl Running {
 }
 
 /// Whether later entries may be planned before `command` is applied. It must not change settings, slots or
-/// transactions, remove lanes, or store a dedup key that the overlay does not hold.
+/// transactions, remove lanes, pack keys, or store a dedup key that the overlay does not hold.
 pub(super) fn allows_pipelining(command: &Command) -> bool {
     match command {
         Command::Push(push) => push.rider.is_none(),
@@ -74,6 +74,7 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
             | MessageCommand::MakeJobsDormant(_),
         )
         | Command::MakeLanesDormant(_)
+        | Command::State(StateCommand::UnpackKeys(_))
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
             operation,

@@ -62,6 +62,12 @@ impl Running {
                     self.overlay.set_tail((lane.queue, lane.name.into()), None);
                 }
             }
+            Command::State(command) if !blob.is_empty() => {
+                let start = draft.put_block(blob).at;
+                for block in command.pack_blocks_mut() {
+                    block.at += start;
+                }
+            }
             Command::FinishBundle(finish) if self.must_wait(finish) => {
                 return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending)));
             }

@@ -226,8 +226,13 @@ impl Running {
                 continue;
             }
             self.add_to_draft(request, caller, &mut draft);
-            // Reclaiming lanes changes where new lanes start, so later offsets cannot be predicted.
-            if is_split || matches!(draft.commands.last(), Some(Command::ReclaimLanes(_))) {
+            // Reclaiming lanes changes where new lanes start, so later offsets cannot be predicted. A
+            // transaction's plan must know which keys are packed.
+            let ends_entry = matches!(
+                draft.commands.last(),
+                Some(Command::ReclaimLanes(_) | Command::State(StateCommand::PackKeys(_)))
+            );
+            if is_split || ends_entry {
                 break;
             }
         }

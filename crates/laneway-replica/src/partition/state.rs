@@ -8,7 +8,8 @@ use bytes::Bytes;
 use laneway_core::command::Command;
 use laneway_core::reply::{Refusal, Reply, StoreChange};
 use laneway_core::state::{
-    Clock, LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
+    Clock, KeyLookups, LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction,
+    value_lane,
 };
 use laneway_core::time::WallTime;
 use laneway_storage::dedup::DedupKey;
@@ -32,6 +33,7 @@ pub(crate) struct StateAsk {
     pub(super) part: StatePart,
     pub(super) messages: Vec<MessagePart>,
     frames: Bytes,
+    lookups: KeyLookups,
 }
 
 /// Deletions of values that are not passed on to the payload store yet, each with its monotonic time.
@@ -55,6 +57,7 @@ impl PartitionHandle {
         part: StatePart,
         messages: Vec<MessagePart>,
         frames: Bytes,
+        lookups: KeyLookups,
         has_acks: bool,
     ) -> Result<At<Reply>, RequestError> {
         let bytes = lanes.bytes() + listed_bytes(&part, &messages) + frames.len();
@@ -64,6 +67,7 @@ impl PartitionHandle {
                 part,
                 messages,
                 frames,
+                lookups,
             })),
             has_acks,
         };
@@ -111,12 +115,13 @@ impl Running {
             part,
             mut messages,
             frames,
+            lookups,
         }: StateAsk,
         draft: &mut Draft,
     ) -> Plan {
-        // A prepared transaction has locked the key. The caller retries, so the rejection is not logged.
-        if let Some(key) = self.machine.held_key(&part, draft.stamps) {
-            return Plan::Answer(Ok(Reply::State(StateReply::Rejected(Rejection::Held(key)))));
+        // The caller retries, so the rejection is not logged.
+        if let Err(rejection) = self.check_keys(&part, &lookups, draft) {
+            return Plan::Answer(Ok(Reply::State(StateReply::Rejected(rejection))));
         }
         if let Ask::Bundle(lanes) = &ask {
             match self.plan_sends(lanes, &mut messages, draft.stamps.wall) {
@@ -154,6 +159,17 @@ impl Running {
         } else {
             StateCommand::TransactMessages(transaction, messages)
         }))
+    }
+
+    /// Fails if a key may be packed, or if a prepared transaction holds one. No key is packed between this
+    /// and `apply`, because nothing is planned while a `PackKeys` is in the draft or in flight.
+    fn check_keys(&self, part: &StatePart, lookups: &KeyLookups, draft: &Draft) -> Result<(), Rejection> {
+        let packed = self.machine.packed_records(part, lookups)?;
+        if !packed.is_empty() {
+            return Err(Rejection::Packed(packed));
+        }
+        let held = self.machine.held_key(part, draft.stamps);
+        held.map_or(Ok(()), |key| Err(Rejection::Held(key)))
     }
 
     /// Marks the sends whose dedup id or job id is stored. Returns false if they must wait for an entry or
@@ -239,5 +255,8 @@ impl Running {
             let due = due.filter(|_| self.driver.is_serving());
             watch.send_if_modified(|known| std::mem::replace(known, due) != due);
         }
+        let has_any = self.machine.has_packable_keys();
+        let watch = &self.handle.has_packable_keys;
+        watch.send_if_modified(|known| std::mem::replace(known, has_any) != has_any);
     }
 }

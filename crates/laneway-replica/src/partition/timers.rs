@@ -118,6 +118,9 @@ impl Running {
             TICK_US_MAX.saturating_sub(since)
         });
         let expiry = first_deadline(state::Clock::Wall)
+            .into_iter()
+            .chain(self.machine.next_key_pack_expiry())
+            .min()
             .map(|at| at.saturating_add(EXPIRY_DELAY_US).saturating_sub(now.wall.0));
         [lease, delay_end, heartbeat, expiry].into_iter().flatten().min()
     }

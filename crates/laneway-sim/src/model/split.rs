@@ -58,6 +58,7 @@ impl Model {
         self.state
             .records
             .retain(|key, _| slots.owner(key.slot()) == partition);
+        self.state.packs.retain(|id, _| slots.owner(id.slot) == partition);
         self.lanes
             .extract_if(.., |lane| !stays(lane.id))
             .map(|lane| lane.id)

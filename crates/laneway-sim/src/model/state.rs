@@ -1,11 +1,14 @@
 //! The state store: KV entries, permits and timers. Stream state, cursor moves and the memory limit are not
 //! modelled.
 
+mod key_packs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use laneway_core::command::{Bundle, Command, FinishBundle};
+use laneway_core::command::{Block, Bundle, Command, FinishBundle};
 use laneway_core::ids::{BundleId, Offset, QueueId, Slot};
+use laneway_core::messages::jobs::PackId;
 use laneway_core::reply::{Bundled, Outcome, Reply, StoreChange};
 use laneway_core::state::{
     Action, Clock, Decimal, Key, Kind, LaneWork, MessagePart, NewValue, OpResult, Operation, Permit,
@@ -21,6 +24,8 @@ use super::{Answer, Model};
 pub(super) struct Store {
     /// Includes expired records, which are never swept.
     pub(super) records: BTreeMap<Key, Record>,
+    /// Includes expired packs.
+    pub(super) packs: BTreeMap<PackId, key_packs::Pack>,
     prepared: BTreeMap<BundleId, Part>,
     /// The highest version of each slot, and separately its highest token.
     issued: BTreeMap<(Slot, bool), u64>,
@@ -163,19 +168,23 @@ impl Model {
             let Some(mut record) = record else { continue };
             if let Value::Pending(mut block) = record.value {
                 block.at += payload_at + part.frames_at;
-                let tail = self.state.tails.entry(key.slot()).or_default();
-                self.changes.push(StoreChange::Stored {
-                    queue: QueueId(0),
-                    lane: value_lane(key.slot()),
-                    offset_first: *tail,
-                    count: 1,
-                    block,
-                    dedup: false,
-                });
-                record.value = Value::Stored(std::mem::replace(tail, tail.plus(1)));
+                record.value = Value::Stored(self.store_value(key.slot(), block));
             }
             self.state.records.insert(key, record);
         }
+    }
+
+    fn store_value(&mut self, slot: Slot, block: Block) -> Offset {
+        let tail = self.state.tails.entry(slot).or_default();
+        self.changes.push(StoreChange::Stored {
+            queue: QueueId(0),
+            lane: value_lane(slot),
+            offset_first: *tail,
+            count: 1,
+            block,
+            dedup: false,
+        });
+        std::mem::replace(tail, tail.plus(1))
     }
 
     fn evaluate(&self, part: &mut Part, key: &Key, action: &Action) -> Evaluated {

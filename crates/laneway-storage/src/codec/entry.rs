@@ -223,6 +223,10 @@ fn check_block(command: &mut Command, blob_bytes: usize) -> Result<(), DecodeErr
                 && fits(*frames, bytes)
                 && values.all(|value| fits(*value, frames.bytes as usize))
         }
+        Command::State(command) => command
+            .pack_blocks_mut()
+            .into_iter()
+            .all(|block| fits(*block, blob_bytes)),
         _ => true,
     };
     if is_in_bounds {

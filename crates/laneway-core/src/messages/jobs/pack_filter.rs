@@ -44,7 +44,7 @@ fn bytes_for(keys: usize) -> usize {
 }
 
 impl PackFilter {
-    pub(super) fn new(mut keys: Vec<PackKey>) -> Self {
+    pub(crate) fn new(mut keys: Vec<PackKey>) -> Self {
         keys.sort_unstable();
         let mut bytes = vec![0; bytes_for(keys.len())];
         let (remainders, bits) = bytes.split_at_mut(2 * keys.len());
@@ -59,7 +59,7 @@ impl PackFilter {
         }
     }
 
-    pub(super) fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         self.bytes.len() == bytes_for(self.keys as usize)
     }
 

@@ -50,6 +50,8 @@ impl Evaluation {
 
 pub(super) struct Evaluator<'a> {
     pub(super) table: &'a StateTable,
+    /// The packed records that a read may find, in key order.
+    packed: &'a [Arc<Record>],
     pub(super) now: Stamps,
     pub(super) done: Evaluation,
     /// The versions and tokens that it has issued, by slot and clock.
@@ -57,7 +59,12 @@ pub(super) struct Evaluator<'a> {
 }
 
 impl PartitionMachine {
-    pub(super) fn evaluate(&self, part: &StatePart, now: Stamps) -> Result<Evaluation, Rejection> {
+    pub(super) fn evaluate(
+        &self,
+        part: &StatePart,
+        packed: &[Arc<Record>],
+        now: Stamps,
+    ) -> Result<Evaluation, Rejection> {
         let mut lanes = part
             .operations
             .iter()
@@ -67,6 +74,7 @@ impl PartitionMachine {
         }
         let mut evaluator = Evaluator {
             table: &self.tables.state,
+            packed,
             now,
             done: Evaluation::default(),
             issued: BTreeMap::new(),
@@ -229,7 +237,11 @@ impl Evaluator<'_> {
             return Err(Rejection::Held(key.clone()));
         }
         self.done.reads.insert(key.clone());
-        let stored = self.table.records.get(key.as_str());
+        let packed = self.packed;
+        let stored = self.table.records.get(key.as_str()).or_else(|| {
+            let at = packed.binary_search_by_key(&key, |record| &record.key);
+            at.ok().map(|at| &packed[at])
+        });
         Ok(stored.filter(|record| self.is_live(record)).cloned())
     }
 

@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{BundleId, LaneId};
 use crate::partition::PartitionMachine;
-use crate::state::{Clock, Key, Kind, Record, Rejection, StatePart, StateReply};
+use crate::state::{Clock, Key, KeyLookups, Kind, Record, Rejection, StatePart, StateReply};
 use crate::time::Stamps;
 
-/// The records of a partition. Expired ones count until they are removed, about a second later.
+/// The records of a partition. Expired ones count until they are removed, about a second later, or with
+/// their key pack.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateCounts {
     pub keys: u64,
@@ -56,8 +57,9 @@ impl PartitionMachine {
     /// The reply to a transaction that only reads. `None` if it must go through the log, because it met a
     /// record whose expiry is not committed yet. A later leader with a slower clock would otherwise bring
     /// that record back.
-    pub fn read_state(&self, part: &StatePart, now: Stamps) -> Option<StateReply> {
-        let evaluation = match self.evaluate(part, now) {
+    pub fn read_state(&self, part: &StatePart, lookups: &KeyLookups, now: Stamps) -> Option<StateReply> {
+        let packed = self.packed_records(part, lookups);
+        let evaluation = match packed.and_then(|packed| self.evaluate(part, &packed, now)) {
             Ok(evaluation) if evaluation.saw_expired => return None,
             Ok(evaluation) => evaluation,
             Err(rejection) => return Some(StateReply::Rejected(rejection)),
@@ -73,7 +75,7 @@ impl PartitionMachine {
 
     /// The key for which a transaction would have to wait.
     pub fn held_key(&self, part: &StatePart, now: Stamps) -> Option<Key> {
-        let evaluated = (!self.tables.state.holds.is_empty()).then(|| self.evaluate(part, now));
+        let evaluated = (!self.tables.state.holds.is_empty()).then(|| self.evaluate(part, &[], now));
         let Some(Err(Rejection::Held(key))) = evaluated else {
             return None;
         };
@@ -88,7 +90,7 @@ impl PartitionMachine {
             .map(|(id, _)| *id)
     }
 
-    /// The records with this key or a later one, including expired ones.
+    /// The records with this key or a later one, including expired ones and without packed ones.
     pub fn records_from(&self, key: &str) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
         self.tables.state.records.starting_at(key)
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::{ScopeSize, StateCounts};
 use crate::ids::{LaneId, Slot};
-use crate::state::{Clock, Record, RecordId, Value};
+use crate::state::{Clock, KeyPack, Record, RecordId, Value};
 
 /// Declares a record that sorts by one of its fields.
 macro_rules! sorted {
@@ -57,6 +57,9 @@ pub(super) struct Records {
     pub(super) scopes: BTreeMap<Box<str>, ScopeSize>,
     /// The scopes of stream state, by lane.
     streams: BTreeSet<(LaneId, Box<str>)>,
+    /// The records that may move to a key pack, by slot and version.
+    pub(super) packable: BTreeMap<(Slot, u64), Arc<Record>>,
+    /// These and `scopes` include the key packs.
     pub(super) counts: StateCounts,
 }
 
@@ -121,6 +124,10 @@ impl Records {
             self.scopes.insert(scope.into(), ScopeSize::default());
         }
         self.count(&record, |total, amount| *total += amount);
+        if matches!(record.value, Value::Stored(_)) && record.key.result_prefix().is_some() {
+            let place = (record.id.slot, record.id.version);
+            self.packable.insert(place, Arc::clone(&record));
+        }
         self.by_key.insert(ByKey(Arc::clone(&record)));
         self.by_id.insert(ById(record));
     }
@@ -130,6 +137,9 @@ impl Records {
             return;
         };
         self.by_key.remove(record.key.as_str());
+        if record.key.result_prefix().is_some() {
+            self.packable.remove(&(id.slot, id.version));
+        }
         self.count(&record, |total, amount| *total -= amount);
         let scope = record.key.kind_and_scope();
         if self.scopes[scope].records == 0 {
@@ -137,6 +147,18 @@ impl Records {
             if let Some(lane) = record.key.lane() {
                 self.streams.remove(&(lane, scope.into()));
             }
+        }
+    }
+
+    pub(super) fn count_pack(&mut self, pack: &KeyPack, change: impl Fn(&mut u64, u64)) {
+        let (name, keys) = (pack.first.kind_and_scope(), pack.remaining().into());
+        let scope = self.scopes.entry(name.into()).or_default();
+        change(&mut scope.records, keys);
+        change(&mut scope.bytes, pack.weight());
+        change(&mut self.counts.keys, keys);
+        change(&mut self.counts.bytes, pack.weight());
+        if scope.records == 0 {
+            self.scopes.remove(name);
         }
     }
 

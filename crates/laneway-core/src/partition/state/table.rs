@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::key_packs::KeyPacks;
 use super::records::Records;
 use super::values::Liveness;
 use crate::ids::{BundleId, Slot};
@@ -16,6 +17,7 @@ use crate::state::{Key, PreparedChanges, PreparedMessages, SlotState, StateKey, 
 pub(in crate::partition) struct StateTable {
     pub(super) slots: BTreeMap<Slot, SlotState>,
     pub(super) records: Records,
+    pub(super) packs: KeyPacks,
     pub(super) prepared: BTreeMap<BundleId, Arc<PreparedChanges>>,
     pub(in crate::partition) messages: BTreeMap<BundleId, Arc<PreparedMessages>>,
     /// Derived from `prepared`.
@@ -44,6 +46,7 @@ impl StateTable {
             StateKey::Record(id) => self.records.with_id(id).cloned().map(StateRow::Record),
             StateKey::Prepared(id) => self.prepared.get(&id).cloned().map(StateRow::Prepared),
             StateKey::PreparedMessages(id) => self.messages.get(&id).cloned().map(StateRow::PreparedMessages),
+            StateKey::KeyPack(id) => self.packs.rows.get(&id).cloned().map(StateRow::KeyPack),
         }
     }
 
@@ -54,7 +57,7 @@ impl StateTable {
                 self.slots.insert(slot, row);
             }
             (StateKey::Record(id), StateRow::Record(record))
-                if id == record.id && !matches!(record.value, Value::Pending(_)) =>
+                if id == record.id && !matches!(record.value, Value::Pending(_) | Value::Packed { .. }) =>
             {
                 self.records.insert(record);
             }
@@ -68,6 +71,9 @@ impl StateTable {
             {
                 self.messages.insert(id, prepared);
             }
+            (StateKey::KeyPack(id), StateRow::KeyPack(pack)) if pack.is_sound() && pack.slot() == id.slot => {
+                self.insert_pack(id, pack);
+            }
             (_, _) => return false,
         }
         true
@@ -77,6 +83,7 @@ impl StateTable {
         match key {
             StateKey::Slot(slot) => drop(self.slots.remove(&slot)),
             StateKey::Record(id) => self.records.remove(id),
+            StateKey::KeyPack(id) => self.remove_pack(id),
             StateKey::PreparedMessages(id) => drop(self.messages.remove(&id)),
             StateKey::Prepared(id) => {
                 if let Some(prepared) = self.prepared.remove(&id) {
@@ -128,8 +135,20 @@ impl StateTable {
             .map(|id| StateKey::Prepared(*id))
             .chain(self.messages.keys().map(|id| StateKey::PreparedMessages(*id)))
             .map(RowKey::State);
+        let packs = beyond(
+            &self.packs.rows,
+            after,
+            |id| RowKey::State(StateKey::KeyPack(id)),
+            |key| {
+                let RowKey::State(StateKey::KeyPack(id)) = key else {
+                    return None;
+                };
+                Some(id)
+            },
+        );
         slots
             .chain(records.take_while(move |key| after < Some(*key)))
             .chain(prepared.filter(move |key| after < Some(*key)))
+            .chain(packs)
     }
 }

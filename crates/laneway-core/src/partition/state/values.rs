@@ -1,7 +1,8 @@
 //! Keeps values in the payload store, so that they share its checkpoints, snapshots, splits and backups.
 //!
 //! Each slot appends its values to one lane. The lane's head passes dead values. A pin costs more memory than
-//! a record, so the head passes live values, and pins them, only while most values above it are dead.
+//! a record, so the head passes live values, and pins them, only while most values above it are dead. The
+//! machine does not know their sizes, so the leader also moves the head where most bytes are dead.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -12,7 +13,7 @@ use crate::controls::REASON_EXPIRED;
 use crate::ids::{LaneId, Offset, QueueId, Slot};
 use crate::memory::{Weight, row_bytes};
 use crate::partition::{LoadError, PartitionMachine};
-use crate::reply::StoreChange;
+use crate::reply::{Outcome, Reply, StoreChange};
 use crate::rows::{Row, RowKey};
 use crate::state::{SlotState, StateKey, value_lane};
 use crate::tracker::Tracker;
@@ -68,19 +69,32 @@ impl Values<'_> {
     }
 
     pub(in crate::partition) fn release(&mut self, slot: Slot, offset: Offset) {
-        let (lane, start) = (value_lane(slot), self.table.slots[&slot].head);
-        let StateTable {
-            liveness, changes, ..
-        } = &mut *self.table;
-        if offset < start {
-            return changes.push(StoreChange::Unpinned { lane, offset });
+        let (lane, head) = (value_lane(slot), self.table.slots[&slot].head);
+        if offset < head {
+            return self.table.changes.push(StoreChange::Unpinned { lane, offset });
         }
-        let Liveness { is_live, live } = liveness.entry(slot).or_default();
-        let was_live = std::mem::take(&mut is_live[index(offset, start)]);
+        let Liveness { is_live, live } = self.table.liveness.entry(slot).or_default();
+        let was_live = std::mem::take(&mut is_live[index(offset, head)]);
         assert!(was_live, "value {offset} of {slot:?} is released twice");
         *live -= 1;
+        self.move_head(slot, head);
+    }
+
+    /// Moves the head to `end` at least, and on while the next value is dead or most values are.
+    fn move_head(&mut self, slot: Slot, end: Offset) {
+        let StateTable {
+            slots,
+            liveness,
+            changes,
+            ..
+        } = &mut *self.table;
+        let (Some(state), Some(Liveness { is_live, live })) = (slots.get(&slot), liveness.get_mut(&slot))
+        else {
+            return;
+        };
+        let (lane, start, end) = (value_lane(slot), state.head, end.min(state.tail));
         let mut head = start;
-        while is_live.front() == Some(&false) || is_live.len() > 2 * *live {
+        while head < end || is_live.front() == Some(&false) || is_live.len() > 2 * *live {
             if is_live.pop_front() == Some(true) {
                 changes.push(StoreChange::Pinned { lane, offset: head });
                 *live -= 1;
@@ -100,6 +114,27 @@ impl PartitionMachine {
             table: &mut self.tables.state,
             tracker: &mut self.tracker,
         }
+    }
+
+    pub(super) fn pin_values(&mut self, heads: &[(Slot, Offset)]) -> Outcome {
+        for &(slot, head) in heads {
+            self.values().move_head(slot, head);
+        }
+        Outcome::reply(Reply::Ticked)
+    }
+
+    /// The slots that have a dead value above their head, each with its number of live ones there.
+    pub fn slots_with_dead_values(&self) -> impl Iterator<Item = (Slot, usize)> {
+        let slots = self.tables.state.liveness.iter();
+        slots
+            .filter(|(_, values)| values.live < values.is_live.len())
+            .map(|(slot, values)| (*slot, values.live))
+    }
+
+    /// The head of a slot's values, and for each value from there on whether it is live.
+    pub fn value_liveness(&self, slot: Slot) -> Option<(Offset, &VecDeque<bool>)> {
+        let table = &self.tables.state;
+        Some((table.slots.get(&slot)?.head, &table.liveness.get(&slot)?.is_live))
     }
 
     /// Like [`Self::retained_span`], and also for the lanes that hold values and the lists of jobs.
@@ -141,7 +176,8 @@ impl StateTable {
     ) -> impl Iterator<Item = (LaneId, Offset)> {
         let records = self.records.ids_from(Bound::Unbounded);
         let own = records.filter_map(|record| Some((record.id.slot, record.value.offset()?)));
-        own.chain(others)
+        own.chain(self.packs.frames())
+            .chain(others)
             .filter(|(slot, offset)| *offset < self.slots[slot].head)
             .map(|(slot, offset)| (value_lane(slot), offset))
     }
@@ -165,6 +201,7 @@ impl StateTable {
         }
         let records = self.records.ids_from(Bound::Unbounded);
         let own = records.map(|record| (record.id.slot, record.value.offset(), StateKey::Record(record.id)));
+        let others = others.chain(self.packs.frames());
         let others = others.map(|(slot, offset)| (slot, Some(offset), StateKey::Slot(slot)));
         for (slot, offset, key) in own.chain(others) {
             let wrong = misfit(key);

@@ -294,9 +294,14 @@ fn read_of_an_uncommitted_expiry_goes_through_the_log() {
         part(vec![operation(&kv("a"), Action::Get)]),
         driver.machine.stamps(),
     );
-    assert!(driver.machine.read_state(&read, now).is_some());
+    assert!(
+        driver
+            .machine
+            .read_state(&read, &Default::default(), now)
+            .is_some()
+    );
     now.wall = now.wall.plus_seconds(1);
-    assert_eq!(driver.machine.read_state(&read, now), None);
+    assert_eq!(driver.machine.read_state(&read, &Default::default(), now), None);
     driver.wait_ms(1_000);
     driver.apply(Command::Tick);
     assert_eq!(driver.machine.state_counts(), Default::default());
