@@ -24,8 +24,8 @@ use crate::pacing::POLL;
 /// run.
 const LATE_SECONDS_MAX: u64 = 10;
 
-/// A schedule waits for a clock that was set back by less than this.
-const SET_BACK_SECONDS_MAX: u64 = 60;
+/// A schedule waits for a clock that was set back by less than this, because starting over can repeat runs.
+const SET_BACK_SECONDS_MAX: u64 = 900;
 
 const MISSED_RUNS_MAX: usize = 1_000;
 

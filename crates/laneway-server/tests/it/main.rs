@@ -8,6 +8,7 @@ mod access;
 mod archive;
 mod availability;
 mod backup;
+mod bootstrap;
 mod broker;
 mod build_notice;
 #[cfg(target_os = "linux")]

@@ -9,13 +9,18 @@ use tokio::time::Instant;
 /// Wall time at the start of every run: 2026-01-01.
 pub(super) const EPOCH_US: u64 = 1_767_225_600_000_000;
 
+/// Workloads expect each run of a schedule once, which holds while no clock goes back by 15 minutes.
+const SKEW_US_MAX: i64 = 420_000_000;
+
 /// What outlives the processes of a machine: how far its wall clock is off.
 #[derive(Debug, Default)]
 pub(super) struct WallSkew(AtomicI64);
 
 impl WallSkew {
     pub(super) fn jump(&self, us: i64) {
-        self.0.fetch_add(us, Ordering::Relaxed);
+        let skew_us = self.0.load(Ordering::Relaxed) + us;
+        self.0
+            .store(skew_us.clamp(-SKEW_US_MAX, SKEW_US_MAX), Ordering::Relaxed);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Queues, and the life of a message.
 
+mod wrong_clock;
+
 use super::*;
 use crate::metrics::page_with;
 
