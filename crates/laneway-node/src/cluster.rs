@@ -8,6 +8,7 @@ mod change;
 pub(crate) mod clock_guard;
 pub(crate) mod corruption;
 mod disk_latency;
+pub(crate) mod links;
 pub(crate) mod load;
 mod maintenance;
 mod member_check;
@@ -31,7 +32,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use laneway_core::ids::PartitionId;
 use laneway_raft::{GENERATION_MAX, node_number};
 use laneway_replica::Replicas;
@@ -82,6 +83,7 @@ pub(crate) struct Cluster {
     takeover: Duration,
     disk_latency: DiskLatency,
     advice: advice::Cache,
+    broken_links: links::BrokenLinks,
     placement: placement::State,
     /// The latest rates of the replicas here.
     loads: Mutex<BTreeMap<PartitionId, load::PartitionLoad>>,
@@ -113,6 +115,7 @@ impl Cluster {
             addresses: net.map(|net| net.addresses).unwrap_or_default(),
             disk_latency: DiskLatency::default(),
             advice: advice::Cache::default(),
+            broken_links: links::BrokenLinks::default(),
             placement: placement::State::default(),
             loads: Mutex::default(),
             last_totals: totals::LastTotals::default(),
@@ -146,11 +149,9 @@ impl Cluster {
         runner.spawn(Task::DiskLatency, self, |cluster| async move {
             cluster.disk_latency.watch(&cluster.replicas.wal).await
         });
-        runner.spawn(
-            Task::Withdrawal,
-            self,
-            |it| async move { it.watch_faults().await },
-        );
+        runner.spawn(Task::Withdrawal, self, |it| async move {
+            join(it.watch_faults(), it.watch_links()).await;
+        });
         runner.spawn_per_peer(Task::Pings, peers, self, ping::ask);
         runner.spawn(Task::MemberCheck, &with_peers, |(cluster, peers)| async move {
             member_check::watch(&cluster, &peers).await

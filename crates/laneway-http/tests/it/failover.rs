@@ -1,8 +1,8 @@
 //! Lost receives, heartbeats, and a node that tells its clients to use another.
 
 use futures_util::FutureExt;
-use laneway_node::ClusterChange;
 use laneway_node::test_util::{TestCluster, advance, eventually};
+use laneway_node::{ClusterChange, PlacementChange};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -235,10 +235,18 @@ async fn node_with_a_stalled_disk_closes_its_connections_and_still_forwards() {
 
 #[tokio::test(start_paused = true)]
 async fn withdrawn_node_waits_for_a_leader_unless_the_client_prefers_to_retry() {
-    // Rebalancing would move the leader of any further partition to a node that can be reached.
     let cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
     let broker = Broker::serve(cluster.node(2)).await;
     broker.post("/v1/queues", &json!({"name": "m"})).await.expect(201);
+    // Otherwise the leaders would move to the node that both others reach.
+    let drain = async || {
+        cluster
+            .node(0)
+            .change_placement(PlacementChange::Drain(2), false)
+            .await
+            .ok()
+    };
+    eventually(drain).await;
     let lead = ClusterChange::TransferLeader(None, 1);
     eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
     cluster.settle().await;

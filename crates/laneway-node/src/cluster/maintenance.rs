@@ -34,6 +34,9 @@ const SLOW_GRACE: Duration = Duration::from_millis(500);
 /// The pause after a failed change of members or leader.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
+/// The same while a broken link keeps the leaders from reaching each other.
+const CUT_OFF_PAUSE: Duration = Duration::from_secs(1);
+
 /// The longest wait for a leadership transfer at shutdown.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
 
@@ -48,7 +51,8 @@ struct Maintenance {
     seen: HashMap<u16, (u64, Instant)>,
     /// Since when this node leads each group.
     led: HashMap<PartitionId, Instant>,
-    not_before: HashMap<PartitionId, Instant>,
+    /// When a change of each group last failed.
+    failed: HashMap<PartitionId, Instant>,
     overrides: LeaderOverrides,
     slow_since: Option<Instant>,
     vfs: Arc<dyn Vfs>,
@@ -63,7 +67,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
         takeover,
         seen: HashMap::new(),
         led: HashMap::new(),
-        not_before: HashMap::new(),
+        failed: HashMap::new(),
         overrides: LeaderOverrides::default(),
         slow_since: None,
         vfs,
@@ -87,6 +91,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
         let slow_since = maintenance.slow_since.unwrap_or_else(Instant::now);
         maintenance.slow_since = (health == Health::Slow).then_some(slow_since);
         maintenance.overrides = maintenance.cluster.overrides();
+        let mut leaving = Vec::new();
         for id in groups {
             if layout.is_none()
                 && id != PartitionId::CATALOG
@@ -94,8 +99,14 @@ pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn 
             {
                 report_error(error);
             }
-            maintenance.maintain_group(id, health).await;
+            leaving.extend(
+                maintenance
+                    .maintain_group(id, health)
+                    .await
+                    .map(|group| (id, group)),
+            );
         }
+        maintenance.give_up(&leaving, health).await;
     }
 }
 
@@ -158,17 +169,22 @@ impl Maintenance {
         }
     }
 
-    async fn maintain_group(&mut self, id: PartitionId, health: Health) {
+    /// Returns the group if this node must give up its leadership.
+    async fn maintain_group(&mut self, id: PartitionId, health: Health) -> Option<Group> {
         let group = self.cluster.replicas.group(id);
         let serves =
             |group: &Group| group.leadership().is_self && self.cluster.router.why_unavailable(id).is_none();
         let Some(group) = group.filter(serves) else {
             self.led.remove(&id);
-            return;
+            return None;
         };
         self.led.entry(id).or_insert_with(Instant::now);
-        if self.not_before.get(&id).is_some_and(|at| Instant::now() < *at) {
-            return;
+        let pause = match health {
+            Health::CutOff => CUT_OFF_PAUSE,
+            _ => PAUSE_AFTER_FAILURE,
+        };
+        if self.failed.get(&id).is_some_and(|at| at.elapsed() < pause) {
+            return None;
         }
         let mut outcome = match self.cluster.router.layout() {
             Some(_) => Ok(()),
@@ -181,19 +197,35 @@ impl Maintenance {
                 id == PartitionId::CATALOG && voters.iter().any(|voter| self.can_archive(*voter))
             }
             Health::Slow => self.slow_since.is_some_and(|since| since.elapsed() >= SLOW_GRACE),
-            Health::Impaired => true,
+            Health::Impaired | Health::CutOff => true,
         };
         if outcome.is_ok() && must_move {
-            outcome = self.transfer_to_healthier(id, &group, health).await;
+            return Some(group);
         } else if outcome.is_ok() {
             outcome = self.rebalance(id, &group, health).await;
         }
+        self.record(id, &group, outcome);
+        None
+    }
+
+    /// Transfers all the groups at once, so that the time does not grow with their number.
+    async fn give_up(&mut self, groups: &[(PartitionId, Group)], why: Health) {
+        let transfers = groups
+            .iter()
+            .map(|(id, group)| self.transfer_to_healthier(*id, group, why));
+        let outcomes = join_all(Vec::from_iter(transfers)).await;
+        for ((id, group), outcome) in groups.iter().zip(outcomes) {
+            self.record(*id, group, outcome);
+        }
+    }
+
+    fn record(&mut self, id: PartitionId, group: &Group, outcome: Result<(), String>) {
         if let Err(why) = outcome {
             tracing::info!(partition = %id, why, "membership or leadership change failed, will retry");
             if group.leadership().is_self {
                 report_error(why);
             }
-            self.not_before.insert(id, Instant::now() + PAUSE_AFTER_FAILURE);
+            self.failed.insert(id, Instant::now());
         }
     }
 
@@ -360,6 +392,8 @@ impl Cluster {
             || self.is_unreachable()
         {
             Health::Impaired
+        } else if self.has_broken_link() {
+            Health::CutOff
         } else if self.disk_latency.is_slow() {
             Health::Slow
         } else if self.lacks_archive.load(Ordering::Relaxed) {

@@ -210,9 +210,15 @@ mod tests {
 
     #[test]
     fn health_is_read_back_and_unknown_values_are_impaired() {
-        for health in [Health::Healthy, Health::Impaired, Health::Slow, Health::NoArchive] {
+        for health in [
+            Health::Healthy,
+            Health::Impaired,
+            Health::Slow,
+            Health::NoArchive,
+            Health::CutOff,
+        ] {
             assert_eq!(Health::of(health as u8), health);
         }
-        assert_eq!(Health::of(4), Health::Impaired);
+        assert_eq!(Health::of(5), Health::Impaired);
     }
 }

@@ -121,7 +121,10 @@ impl Cluster {
         let has_fault = self.withdrawal.fault.lock().is_some();
         !has_fault
             && !self.withdrawal.is_cluster_slow()
-            && matches!(self.health(), Health::Healthy | Health::NoArchive)
+            && matches!(
+                self.health(),
+                Health::Healthy | Health::NoArchive | Health::CutOff
+            )
             && self.own_problems(Duration::ZERO).is_empty()
     }
 

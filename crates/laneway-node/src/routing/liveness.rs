@@ -28,6 +28,8 @@ pub(crate) enum Health {
     Slow = 2,
     /// It can lead partitions, but cannot use the archive, which the catalog's leader writes.
     NoArchive = 3,
+    /// It cannot reach a peer that another node reaches.
+    CutOff = 4,
 }
 
 impl Health {
@@ -37,6 +39,7 @@ impl Health {
             0 => Self::Healthy,
             2 => Self::Slow,
             3 => Self::NoArchive,
+            4 => Self::CutOff,
             _ => Self::Impaired,
         }
     }
@@ -49,6 +52,8 @@ pub(crate) struct Liveness {
     heard: Mutex<HashMap<u16, (Instant, Health)>>,
     /// When each peer last answered after it had counted as down.
     returned: Mutex<HashMap<u16, Instant>>,
+    /// Since when each peer has answered without counting as down.
+    up_since: Mutex<HashMap<u16, Instant>>,
     membership: Mutex<Membership>,
     ping_triggers: Mutex<HashMap<u16, Arc<Notify>>>,
 }
@@ -63,6 +68,9 @@ impl Liveness {
     pub(crate) fn heard(&self, peer: u16, health: Health) {
         if self.has_gone_silent(peer) {
             self.returned.lock().insert(peer, Instant::now());
+        }
+        if !self.answers(peer) {
+            self.up_since.lock().insert(peer, Instant::now());
         }
         let mut heard = self.heard.lock();
         heard.insert(peer, (Instant::now(), health));
@@ -89,6 +97,12 @@ impl Liveness {
 
     pub(crate) fn answered_within(&self, peer: u16, limit: Duration) -> bool {
         self.last(peer).is_some_and(|(at, _)| at.elapsed() < limit)
+    }
+
+    /// Whether the peer has responded within `limit`, and has been up for [`RECOVERY_TIME`].
+    pub(crate) fn is_steady(&self, peer: u16, limit: Duration) -> bool {
+        let up_since = self.up_since.lock().get(&peer).copied();
+        up_since.is_some_and(|since| since.elapsed() >= RECOVERY_TIME) && self.answered_within(peer, limit)
     }
 
     /// Whether the peer has responded, but not recently. One that has only just connected is not silent.

@@ -12,6 +12,8 @@ use super::*;
 async fn cluster_at(level: FeatureLevel) -> TestCluster {
     let mut cluster = TestCluster::new(3, |options| {
         options.partitions = 1;
+        // A request gives up before a broken link has moved the leaders.
+        options.limits.leader_wait_ms = 500;
         options.peers.as_mut().unwrap().takeover_ms = 10_000;
     });
     for at in 0..3 {

@@ -84,13 +84,11 @@ async fn stalled_disk_fails_the_probe_and_delays_sends_by_under_three_seconds() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_ends_of_a_broken_link_leave_their_clients_to_the_third_node() {
+async fn both_ends_of_a_broken_link_serve_once_the_third_node_leads() {
     let cluster = balanced().await;
     cluster.cut(&[[0, 1]]);
-    advance(2_000).await;
-    assert_eq!(probes(&cluster), [false, false, true]);
-    cluster.cut(&[]);
-    until(async || probes(&cluster) == [true; 3]).await;
+    until(async || led(cluster.node(2)).await == 5 && probes(&cluster) == [true; 3]).await;
+    join_all((1..25).map(|lane| push_to_lane(cluster.node(lane % 3), lane))).await;
     cluster.stop().await;
 }
 
