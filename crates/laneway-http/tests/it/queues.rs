@@ -1,10 +1,12 @@
 //! The `/v1/queues` routes.
 
 mod access;
+mod broken_link;
 mod delivery;
 mod errors;
 mod failures;
 mod groups;
+mod handover;
 mod inspect;
 mod jobs;
 mod kinds;

@@ -140,6 +140,11 @@ impl Router {
         }
     }
 
+    /// Whether the group does not serve, and too few of its voters respond for an election to change that.
+    pub(crate) fn is_down(&self, group: PartitionId) -> bool {
+        self.lacks_quorum(group) && self.why_unavailable(group).is_some()
+    }
+
     /// Whether at most half of the group's voters respond to this node. False if they are not known here.
     fn lacks_quorum(&self, group: PartitionId) -> bool {
         let us = self.local.identity().node;

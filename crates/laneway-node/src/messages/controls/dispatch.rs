@@ -6,6 +6,7 @@
 //! alone, each gateway is its own. A receive that knows where to look limits the survey to a [`Scope`].
 
 mod ledger;
+mod outages;
 mod scope;
 mod shares;
 mod survey;
@@ -28,6 +29,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use self::ledger::{Ledger, Verdict, Wanted};
+use self::outages::Outages;
 use self::scope::Scope;
 pub(crate) use self::survey::{Survey, SurveyNode};
 use self::urgent::Listeners;
@@ -90,6 +92,7 @@ pub(in crate::messages) struct Dispatcher {
     poke: Notify,
     ledger: Mutex<Option<Ledger>>,
     listeners: Listeners,
+    outages: Outages,
     pub(in crate::messages) waiting: Semaphore,
     /// Held while the queue's first priority is recorded in the catalog.
     pub(in crate::messages) enabling: tokio::sync::Mutex<()>,
@@ -158,6 +161,7 @@ impl Messages {
             poke: Notify::new(),
             ledger: Mutex::default(),
             listeners: Listeners::default(),
+            outages: Outages::default(),
             waiting: Semaphore::new(WAITING_MAX),
             enabling: tokio::sync::Mutex::default(),
         };
@@ -251,8 +255,10 @@ impl Messages {
                 Ok((permit, _turn)) => permit,
                 Err(outcome) => return Ok((None, outcome)),
             };
-            if let leased @ (Some(_), _) = self.lease_granted(permit, lease, worker.clone()).await? {
-                return Ok(leased);
+            match self.lease_granted(permit, lease, worker.clone()).await {
+                Ok((None, _)) => {}
+                Err(error) if error.code == ErrorCode::NoLeader => {}
+                result => return result,
             }
         }
         Err(retry("the queue changed during the request; retry"))
@@ -318,6 +324,8 @@ impl Messages {
     }
 
     /// Leases what `permit` allows, and records the outcome in its ledger.
+    ///
+    /// Errors: `no_leader` if the partition is changing hands, and so still has its messages.
     pub(in crate::messages) async fn lease_granted(
         &self,
         mut permit: Permit,
@@ -337,7 +345,9 @@ impl Messages {
         let answer = Box::pin(request.send(&self.router, Target::Route(permit.route))).await;
         let (leased, messages) = match answer {
             Ok(answer) => answer,
-            Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
+            Err(error) if error.error().class == ErrorClass::Unavailable => {
+                (0, Err(retry(error.into_error())))
+            }
             Err(error) => return Err(error.into_error().into()),
         };
         permit.leased = Some(leased);
@@ -351,10 +361,7 @@ impl Messages {
         };
         let is_short = leased < permit.count;
         drop(permit);
-        let messages = match messages {
-            Err(error) if error.code == ErrorCode::NoLeader && leased == 0 => None,
-            messages => messages?,
-        };
+        let messages = messages?;
         let next = dispatcher.with_ledger(|ledger| ledger.decide(Wanted::up_to(1), Instant::now()));
         let has_more = is_short || matches!(next, Verdict::Grant(..) | Verdict::Borrow(..));
         Ok((messages, if has_more { Outcome::More } else { Outcome::Done }))
@@ -405,6 +412,11 @@ impl Messages {
                         "the queue's limits cannot be kept while partition {partition} is unavailable"
                     )));
                 }
+                Err(Some(Verdict::Awaited(partition))) if surveys > 0 => {
+                    return Err(retry(format!(
+                        "partition {partition} is changing hands, and may have a higher priority; retry"
+                    )));
+                }
                 Err(_) if surveys == ATTEMPTS_MAX => {
                     return Err(retry("the queue's dispatcher is changing; retry"));
                 }
@@ -437,14 +449,15 @@ impl Messages {
         wanted: Wanted,
         is_surveyed: bool,
     ) -> Result<Result<Permit, Option<Verdict>>, Error> {
+        // A gateway stops waiting for a former leader, so what that leased would be overtaken.
+        if !self.may_dispatch(queue, table) {
+            return Err(retry("another node dispatches the queue by now; retry"));
+        }
         let (mut slot, now) = (dispatcher.ledger(), Instant::now());
         let Some(ledger) = slot
             .as_mut()
             .filter(|ledger| self.is_current(ledger, queue, table))
         else {
-            if !self.may_dispatch(queue, table) {
-                return Err(retry("another node dispatches the queue by now; retry"));
-            }
             *slot = Some(self.new_ledger(slot.as_ref(), queue, table));
             return Ok(Err(None));
         };

@@ -35,6 +35,8 @@ pub(crate) struct Status {
 struct Share {
     /// It has accepted this ledger's fence, so no other dispatcher's grant can still take effect.
     is_fenced: bool,
+    /// The last survey asked it, and has no response.
+    is_unreported: bool,
     round: u64,
     in_flight: u64,
     /// Messages of grants that are under way.
@@ -127,6 +129,8 @@ pub(super) enum Verdict {
     InFlight,
     /// The partition has not been fenced, so its messages in flight are unknown.
     Unfenced(PartitionId),
+    /// The partition has not responded, and may hold a higher priority.
+    Awaited(PartitionId),
 }
 
 #[derive(Debug)]
@@ -139,6 +143,8 @@ pub(super) struct Ledger {
     busy_until: Instant,
     /// When the last survey began. `None` once it is known to be out of date.
     pub(super) surveyed: Option<Instant>,
+    /// A partition that the last survey missed, and without which no grant is made: see [`super::outages`].
+    pub(super) awaited: Option<PartitionId>,
     /// The epoch of a later dispatcher that a partition has reported.
     pub(super) superseded_by: Option<u64>,
     /// The catalog has named it as the queue's dispatcher and records its shares, so it need not fence every
@@ -172,6 +178,7 @@ impl Ledger {
             shares: partitions.map(|partition| (partition, share())).collect(),
             busy_until: Instant::now(),
             surveyed: None,
+            awaited: None,
             superseded_by: None,
             is_claimed: false,
             has_predecessor: false,
@@ -225,7 +232,8 @@ impl Ledger {
             share.round += u64::from(fences);
             share.top_priority = None;
             share.stamps.clear();
-            (fences || asks(partition, share)).then(|| Question {
+            share.is_unreported = fences || asks(partition, share);
+            share.is_unreported.then(|| Question {
                 partition,
                 fence: fences.then_some(FencingToken {
                     round: share.round,
@@ -236,6 +244,14 @@ impl Ledger {
             })
         });
         questions.collect()
+    }
+
+    /// The partitions that have yet to respond to the last survey.
+    pub(super) fn unreported(&self) -> Vec<PartitionId> {
+        let shares = self.shares.iter();
+        shares
+            .filter_map(|(id, share)| share.is_unreported.then_some(*id))
+            .collect()
     }
 
     pub(super) fn top_priority(&self) -> Option<u8> {
@@ -264,6 +280,7 @@ impl Ledger {
             return;
         }
         let share = self.share(question.partition);
+        share.is_unreported = false;
         let was_fenced = std::mem::replace(&mut share.is_fenced, true);
         share.in_flight = status.in_flight + (share.leased - question.leased);
         share.lost -= question.lost;
@@ -423,6 +440,9 @@ impl Ledger {
                 return Verdict::Rate(Duration::from_micros(wait_us));
             }
             debt_us = rate.spend(self.debt_us(now), open + count);
+        }
+        if let Some(partition) = self.awaited {
+            return Verdict::Awaited(partition);
         }
         if let Some(even) = self.even_share()
             && share.used() + u64::from(count) > share.recorded

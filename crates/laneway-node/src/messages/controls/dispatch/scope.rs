@@ -57,6 +57,10 @@ impl Messages {
         let ready = self.waiters.ready_partitions(&key).into_iter();
         let mut partitions: BTreeSet<_> = ready.map(|(id, _)| id).chain([hint]).collect();
         if queue.has(Flag::Priorities) {
+            // Nobody reports the messages that a split has moved until their new partition has a leader.
+            if self.replicas.catalog.growth().is_running() {
+                return None;
+            }
             partitions.extend(self.waiters.maybe_waiting(key.queue));
         }
         Some(partitions)

@@ -135,6 +135,7 @@ impl Messages {
         notify_above: Option<u8>,
     ) -> usize {
         let routes: Vec<_> = table.routes().collect();
+        let asked: Vec<_> = questions.iter().map(|question| question.partition).collect();
         let mut by_leader: BTreeMap<u16, Vec<_>> = BTreeMap::new();
         for question in questions {
             let route = routes[usize::from(question.partition.0)];
@@ -162,7 +163,9 @@ impl Messages {
             };
             calls.push(self.survey_node(dispatcher, node, request, questions));
         }
-        join_all(calls).await.into_iter().sum()
+        let responses = join_all(calls).await.into_iter().sum();
+        self.record_outages(dispatcher, queue, &asked);
+        responses
     }
 
     /// Returns how many of the node's partitions responded.
@@ -235,7 +238,10 @@ impl Messages {
             };
             let linearizable = request.linearizable || published_index(partition) < part.index_min;
             if !linearizable {
-                *report = vacant(partition, request.queue);
+                // A split may have moved the messages to a partition that the dispatcher does not know yet.
+                let read = || std::future::ready(Ok(vacant(partition, request.queue)));
+                let read = replicas.fenced(part.partition, request.routed_by, false, read);
+                *report = read.await.ok().flatten();
             }
             if report.is_none() && self.router.serves(part.partition) {
                 reads.push(async move {
