@@ -233,7 +233,8 @@ impl Cases<'_> {
         );
         self.broker.request("PUT", path, rate).await.expect(200);
         self.cut.wait().await;
-        let pop = "/api/v1/pop/queue/rated?consumerGroup=g&subscriptionMode=all&autoAck=true&batch=100&partitions=16";
+        let pop = "consumerGroup=g&subscriptionMode=all&autoAck=true&batch=100&partitions=16";
+        let pop = &format!("/api/v1/pop/queue/rated?{pop}");
         let mut popped = 0;
         until(async || {
             popped += messages(&self.broker.get(pop).await.json()).len();
