@@ -497,7 +497,8 @@ fn check_bootstrap(config: &NodeConfig, vfs: &dyn Vfs) -> Result<BootstrapRecord
     // Later steps report a directory that cannot be read, or has only some of its files.
     let has = |name: &str| vfs.exists(&config.data_dir.join(name)).unwrap_or(true);
     if !has(IDENTITY_FILE) && !has("catalog") {
-        if let Some(refusal) = record.refusal().filter(|_| config.peers.is_none()) {
+        let is_alone = config.peers.as_ref().is_none_or(|net| net.addresses.len() == 1);
+        if let Some(refusal) = record.refusal().filter(|_| is_alone) {
             return Err(StartError::Bootstrap(refusal));
         }
         record.check_writable(vfs).map_err(StartError::Bootstrap)?;
