@@ -1,10 +1,12 @@
 //! Random transactions of the state store against the engine and the model, with restores from checkpoints
 //! and a split.
 
+mod key_packs;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use laneway_core::command::{Block, Bundle, Command, FinishBundle, PrepareBundle, RequestKey, WithNacks};
-use laneway_core::ids::{BundleId, LaneId, Offset, PartitionId};
+use laneway_core::ids::{BundleId, LaneId, Offset, PartitionId, Slot};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::reply::{Reply, StoreChange};
 use laneway_core::rows::{Row, RowKey};
@@ -37,7 +39,8 @@ fn state_store_matches_the_model() {
         }
         seen.append(&mut world.seen);
     }
-    let wanted = "Applied Repeated Exists Absent Version Limit Type Held WrongPartition Committed Aborted Pinned Unpinned";
+    let wanted = "Applied Repeated Exists Absent Version Limit Type Held WrongPartition Committed Aborted Pinned Unpinned \
+        PackStored PackRefused PackMerged KeyUnpacked";
     for kind in wanted.split(' ') {
         assert!(seen.contains(kind), "no command led to {kind}: {seen:?}");
     }
@@ -64,6 +67,7 @@ struct World {
     heads: BTreeMap<LaneId, Offset>,
     /// Each key's highest version so far, and whether that was live after the last entry.
     versions: BTreeMap<Key, (u64, bool)>,
+    packs: key_packs::Packs,
     seen: BTreeSet<String>,
 }
 
@@ -81,8 +85,8 @@ fn new_machine(partition: PartitionId) -> PartitionMachine {
 impl World {
     fn new(seed: u64) -> Self {
         // Values are pinned only where keys share a slot. The split moves the odd slots.
-        let in_two_slots = |kind| {
-            let keys = (0..).map(move |number: u32| Key::new(kind, "scope", &number.to_string()));
+        let in_two_slots = |kind, prefix: &'static str| {
+            let keys = (0..).map(move |number: u32| Key::new(kind, "scope", &format!("{prefix}{number}")));
             keys.filter(|key| key.slot().0 < 2).take(6)
         };
         let permits = (0..6).map(|at| Key::permit(&format!("{seed}-{}", at / 3), Some(at % 3)));
@@ -101,14 +105,16 @@ impl World {
             model: Model::new(PartitionId(0), limits),
             checkpoint: Vec::new(),
             log: Vec::new(),
-            keys: in_two_slots(Kind::Kv)
-                .chain(in_two_slots(Kind::Timer))
+            keys: in_two_slots(Kind::Kv, "")
+                .chain(in_two_slots(Kind::Kv, "celery-task-meta-"))
+                .chain(in_two_slots(Kind::Timer, ""))
                 .chain(permits)
                 .collect(),
             prepared: Vec::new(),
             values: BTreeMap::new(),
             heads: BTreeMap::new(),
             versions: BTreeMap::new(),
+            packs: key_packs::Packs::default(),
             seen: BTreeSet::new(),
         }
     }
@@ -116,6 +122,17 @@ impl World {
     fn step(&mut self) {
         if !self.prepared.is_empty() && self.rng.random_ratio(1, 4) {
             return self.finish();
+        }
+        if self.rng.random_ratio(1, 3) {
+            self.pack_keys();
+        }
+        if self.rng.random_ratio(1, 20) {
+            // The slot may be unused or another partition's, and the head may lie beyond its last value.
+            let head = (
+                Slot(self.rng.random_range(0..3)),
+                Offset(self.rng.random_range(0..60)),
+            );
+            return self.apply(Command::State(StateCommand::PinValues(vec![head])));
         }
         let mut state = StatePart::default();
         for _ in 0..self.rng.random_range(1..=3) {
@@ -156,6 +173,7 @@ impl World {
                 contexts,
             })
         };
+        self.unpack_keys(&state);
         let transaction = Transaction {
             lanes,
             state,
@@ -318,7 +336,10 @@ impl World {
         match change {
             StoreChange::Stored {
                 lane, offset_first, ..
-            } => drop(self.values.insert((lane, offset_first), false)),
+            } => {
+                self.values.insert((lane, offset_first), false);
+                self.packs.note_stored(lane.slot(), offset_first);
+            }
             StoreChange::HeadMoved { lane, head } => drop(self.heads.insert(lane, head)),
             StoreChange::Pinned { lane, offset } | StoreChange::Unpinned { lane, offset } => {
                 let was = self
@@ -334,9 +355,8 @@ impl World {
     }
 
     fn compare(&mut self, context: &str) {
-        let (now, records) = (self.machine.stamps(), || {
-            self.machine.records_from("").map(|record| &**record)
-        });
+        let (now, all) = (self.machine.stamps(), self.all_records());
+        let records = || all.iter();
         let live: Vec<_> = records().filter(|record| !record.id.is_expired(now)).collect();
         assert_eq!(live, self.model.live_records().collect::<Vec<_>>(), "{context}");
         for key in &self.keys {
@@ -352,7 +372,7 @@ impl World {
             (*last, *was_live) = (version.unwrap_or(*last), version.is_some());
         }
         let used: BTreeSet<_> = records()
-            .filter_map(|it| Some((value_lane(it.id.slot), it.value.offset()?)))
+            .filter_map(|it| Some((value_lane(it.id.slot), key_packs::frame_of(it)?)))
             .collect();
         assert!(
             used.iter().all(|place| self.values.contains_key(place)),

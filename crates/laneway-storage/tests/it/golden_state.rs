@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use laneway_core::command::{Block, Bundle, Command, Entry, PrepareBundle, RequestKey, WithNacks};
-use laneway_core::ids::{BundleId, LaneId, LeaseId, Offset, PartitionId, QueueId};
+use laneway_core::ids::{BundleId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot};
+use laneway_core::messages::jobs::PackId;
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::state::*;
@@ -215,6 +216,19 @@ fn counted_acquire_is_golden() {
 }
 
 #[test]
+fn pin_values_is_golden() {
+    let entry = Entry {
+        commands: vec![Command::State(StateCommand::PinValues(vec![(
+            Slot(3),
+            Offset(300),
+        )]))],
+        ..entry()
+    };
+    let stored = golden("pin-values-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
 fn state_rows_are_golden() {
     let (mut machine, entry) = (PartitionMachine::new(PartitionId(0), Limits::default()), entry());
     machine.begin_entry(entry.stamps);
@@ -240,4 +254,66 @@ fn state_rows_are_golden() {
     }
     loaded.finish_load().unwrap();
     assert_eq!((loaded.digest(), read), (machine.digest(), message));
+}
+
+#[test]
+fn key_packs_are_golden() {
+    let mut machine = PartitionMachine::new(PartitionId(0), Limits::default());
+    machine.begin_entry(entry().stamps);
+    let keys = (0..).map(|number: u32| Key::new(Kind::Kv, "celery", &format!("celery-task-meta-{number}")));
+    let put = Action::Put {
+        value: NewValue::Frame(FRAME),
+        ttl_seconds: Some(60),
+        expect: None,
+    };
+    let puts = keys.filter(|key| key.slot().0 == 7).map(|key| (key, put.clone()));
+    machine.apply(whole(puts.take(3).collect(), Vec::new()));
+    let records = machine.key_packs_due(entry().stamps.wall, 0, 3).remove(0).records;
+    let value = || Bytes::from_static(b"{}");
+    let values: Vec<_> = records.iter().map(|it| PackedValue::new(it, value())).collect();
+    let stored = golden("key-pack-frame-1.bin", &encode(&values));
+    assert_eq!(decode::<Vec<PackedValue>>(&stored).unwrap(), values);
+
+    let (slot, frame) = (records[0].id.slot, Offset(3));
+    let new = |merged| NewKeyPack {
+        records: records.iter().map(|record| record.id).collect(),
+        merged,
+        pack: KeyPack::new(&values, 5).unwrap(),
+        block: FRAME,
+    };
+    let unpacked = UnpackedKey {
+        record: values[1].record(PackId { slot, frame }, 1),
+        block: FRAME,
+    };
+    let commands = [
+        StateCommand::PackKeys(vec![new(vec![(Offset(9), 4)]), new(Vec::new())]),
+        StateCommand::UnpackKeys(vec![unpacked]),
+    ];
+    let mut entry = Entry {
+        commands: commands.map(Command::State).into(),
+        ..entry()
+    };
+    let stored = golden("key-packs-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+    entry.blob.clear();
+    assert!(decode_entry(&encode_entry(origin(), &entry)).is_err());
+
+    for command in entry.commands {
+        machine.apply(command);
+    }
+    assert_eq!(
+        (machine.state_counts().keys, machine.records_from("").count()),
+        (3, 1)
+    );
+    machine.begin_checkpoint(true);
+    let stored = golden(
+        "key-packs-rows-1.bin",
+        &encode(&machine.checkpoint_step(100).rows),
+    );
+    let mut loaded = PartitionMachine::new(PartitionId(0), Limits::default());
+    for (key, row) in decode::<Vec<(RowKey, Option<Row>)>>(&stored).unwrap() {
+        loaded.load_row(key, row);
+    }
+    loaded.finish_load().unwrap();
+    assert_eq!(loaded.digest(), machine.digest());
 }

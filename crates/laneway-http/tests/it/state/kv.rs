@@ -1,3 +1,5 @@
+mod packs;
+
 use serde_json::{Value, json};
 
 use super::{column, put, with};

@@ -124,9 +124,10 @@ impl Register {
 }
 
 /// The keys share two slots and some are rarely written, so their values are pinned and outlive their WAL
-/// segments.
+/// segments. About half are named like Celery's results, and so move to key packs.
 async fn write_registers(mut client: Client, scope: &str) -> Checked {
-    let keys = (0..).map(|number: u32| Key::new(Kind::Kv, scope, &number.to_string()));
+    let name = |number: usize| format!("{}{number}", ["", "celery-task-meta-"][number % 2]);
+    let keys = (0..).map(|number| Key::new(Kind::Kv, scope, &name(number)));
     let mut registers: Vec<_> = keys
         .filter(|key| key.slot().0 < 2)
         .take(6)
@@ -139,6 +140,9 @@ async fn write_registers(mut client: Client, scope: &str) -> Checked {
         if let Ok(result) = client.broker.run_one(key, Action::Get).await {
             register.observe(&result)?;
             client.broker.shared.count("state read");
+            if matches!(&result.found[..], [found] if matches!(found.record.value, Value::Packed { .. })) {
+                client.broker.shared.count("packed key read");
+            }
         }
         writes += 1;
         let size = writes + 4096 * client.rng.random_range(0..4);
