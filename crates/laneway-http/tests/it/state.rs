@@ -1,5 +1,6 @@
 //! KV, locks, timers and streams over HTTP. Queen's own live tests run with `cargo xtask queen-suites`.
 
+mod disk;
 mod kv;
 mod locks;
 mod memory;

@@ -30,6 +30,8 @@ tasks! {
     LeaseExpiries = "lease_expiries",
     MaxWait = "max_wait",
     Rates = "rates",
+    KeyPacks = "key_packs",
+    ValueCompaction = "value_compaction",
     RetentionWarnings = "retention_warnings",
     CatalogPropagation = "catalog_propagation",
 
@@ -97,6 +99,7 @@ impl Task {
                 | Self::Transactions
                 | Self::ScheduledMessages
                 | Self::MessageUpkeep
+                | Self::KeyPacks
                 | Self::LeaseExpiries
                 | Self::MaxWait
                 | Self::Schedules

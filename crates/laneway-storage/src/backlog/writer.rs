@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId};
+use laneway_core::state::value_lane;
 use laneway_core::time::WallTime;
 
 use super::index::{SECTION_ENTRIES, encode_section};
@@ -16,6 +17,10 @@ use crate::vfs::Vfs;
 
 /// Retention judges a block by its newest message, so this is how late it can be for the oldest.
 const BLOCK_SPAN_SECONDS_MAX: u64 = 3600;
+
+/// A value of the state store of this size gets its own block. Values die one by one, and the index must know
+/// the sizes of the large ones to tell how much of a lane is dead.
+const LARGE_VALUE_BYTES: usize = 4 << 10;
 
 /// The file's buffer takes a large payload in pieces of this size.
 const PIECE_BYTES: usize = 1 << 20;
@@ -119,7 +124,8 @@ impl BacklogWriter {
             let is_near = wall <= oldest.plus_seconds(BLOCK_SPAN_SECONDS_MAX);
             block.lane == lane && block.end == offset && in_order && has_room && is_near
         });
-        if !fits {
+        let is_large_value = lane == value_lane(lane.slot()) && frame.len() + rest.len() >= LARGE_VALUE_BYTES;
+        if !fits || is_large_value {
             self.end_block(&[])?;
             self.block = Some(OpenBlock {
                 lane,
@@ -136,7 +142,7 @@ impl BacklogWriter {
         }
         self.frames.extend_from_slice(frame);
         self.messages += 1;
-        if rest.len() > self.block_bytes_max {
+        if is_large_value || rest.len() > self.block_bytes_max {
             return self.end_block(rest);
         }
         self.frames.extend_from_slice(rest);
@@ -235,6 +241,30 @@ mod tests {
             vfs.read(&dir.join(numbered_name(1, BACKLOG_ENDING))).unwrap()
         };
         assert!(write(10) == write(usize::MAX));
+    }
+
+    #[test]
+    fn large_value_gets_its_own_block() {
+        let vfs: Arc<dyn Vfs> = Arc::new(SimVfs::new());
+        let dir = Path::new("/backlog");
+        vfs.create_dir_all(dir).unwrap();
+        let mut writer = BacklogWriter::create(&vfs, dir, PartitionId(0), 1, &[], 1 << 16).unwrap();
+        for lane in [LaneId(0), value_lane(LaneId(0).slot())] {
+            for (offset, bytes) in (0..).zip([10, 10, LARGE_VALUE_BYTES, 10, 10, 10]) {
+                let message = BacklogMessage {
+                    lane,
+                    offset: Offset(offset),
+                    wall: WallTime(0),
+                    frame: &vec![0; bytes],
+                };
+                writer.push(message, &[]).unwrap();
+            }
+        }
+        let (blocks, ..) = writer.finish().unwrap();
+        assert_eq!(
+            Vec::from_iter(blocks.iter().map(|block| block.count)),
+            [6, 2, 1, 3]
+        );
     }
 
     #[test]

@@ -3,11 +3,13 @@
 //! in the WAL, or one block of a backlog file. *Spilled* runs are rows in the row store, and *cold* ones are
 //! in index files.
 
+use std::ops::Range;
+
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 
 use super::cold::ColdLane;
-use super::index::{FileId, Index};
+use super::index::{Extent, FileId, Index};
 use super::read::Source;
 use super::recent::RecentBlocks;
 use super::{PayloadError, PayloadStats, PayloadStore};
@@ -24,6 +26,18 @@ impl PayloadStore {
             .look_up_all(lane, from.max(head), to, u64::MAX)
             .unwrap_or_default();
         extents.iter().map(|extent| extent.part_bytes).sum()
+    }
+
+    /// The offsets and stored bytes of each run within `[from, to)`. Same cost as [`PayloadStore::bytes`].
+    pub fn run_sizes(
+        &self,
+        lane: LaneId,
+        from: Offset,
+        to: Offset,
+    ) -> Result<Vec<(Range<Offset>, u64)>, PayloadError> {
+        let extents = self.look_up_all(lane, from, to, u64::MAX)?;
+        let size = |extent: &Extent| (extent.run.first()..extent.run.end(), extent.part_bytes);
+        Ok(extents.iter().map(size).collect())
     }
 
     fn warm_bytes(&self, lane: LaneId, from: Offset, to: Offset) -> u64 {

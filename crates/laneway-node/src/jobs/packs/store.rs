@@ -21,7 +21,7 @@ use crate::messages::records::read::{FullJob, JobStatus};
 use crate::routing::features::known_level;
 
 /// A command ends with the pack that reaches this size.
-const COMMAND_BYTES_MAX: u64 = 512 << 10;
+const COMMAND_BYTES_MAX: usize = 512 << 10;
 
 /// The sources of a plan, as the machine has them.
 #[derive(Default)]
@@ -85,9 +85,9 @@ impl Leader<'_> {
                 failure = Some(error);
             }
         };
-        while due.peek().is_some() && self.may_move_to_disk(COMMAND_BYTES_MAX as usize) {
+        while due.peek().is_some() && self.may_move_to_disk(COMMAND_BYTES_MAX) {
             let (mut plans, mut bytes) = (Vec::new(), 0);
-            while let Some((plan, size)) = due.next_if(|_| bytes < COMMAND_BYTES_MAX) {
+            while let Some((plan, size)) = due.next_if(|_| bytes < COMMAND_BYTES_MAX as u64) {
                 plans.push(plan);
                 bytes += size;
             }
