@@ -48,6 +48,15 @@ async fn send_job(caller: &Http, queue: &str) -> String {
     )
 }
 
+/// The number of jobs that a send stored.
+fn stored(response: &Value) -> u64 {
+    let results = response["messages"].as_array().expect("a send has results");
+    results
+        .iter()
+        .filter(|result| result["jobId"].is_string())
+        .count() as u64
+}
+
 /// Sends jobs until that is refused. Returns how many were stored, and the refusal.
 async fn fill(caller: &Http) -> (u64, String) {
     let mut sent = 0;
@@ -56,11 +65,7 @@ async fn fill(caller: &Http) -> (u64, String) {
         if status == 429 {
             return (sent, body.to_string());
         }
-        let results = body["messages"].as_array().expect("a send has results");
-        sent += results
-            .iter()
-            .filter(|result| result["jobId"].is_string())
-            .count() as u64;
+        sent += stored(&body);
         assert!(sent < 20_000, "nothing limits the records");
     }
 }
@@ -127,7 +132,17 @@ async fn finished_jobs_and_workflows_count_towards_the_byte_quota() {
 async fn finished_jobs_of_a_deleted_queue_are_deleted_on_a_full_node() {
     let cluster = Cluster::start_with(1, "", "memory_bytes_max = '4MiB'").await;
     let (shop, other) = (project(&cluster, "shop").await, project(&cluster, "other").await);
-    let (sent, _) = fill(&shop).await;
+    // The deletion below needs two batches. A 429 before that many only means that jobs are not yet dormant.
+    let mut sent = 0;
+    while sent <= 4_096 {
+        sent += stored(
+            &shop
+                .retrying_after(429)
+                .until(201, "", &send_jobs("q", 100))
+                .await,
+        );
+    }
+    sent += fill(&shop).await.0;
     shop.expect(204, "DELETE /v1/queues/q").await;
     let (_, refusal) = fill(&other).await;
     assert!(
