@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use laneway_core::memory::RowKind;
 use laneway_node::ClusterChange;
 use laneway_node::test_util::{TestCluster, advance, eventually, until};
-use laneway_storage::vfs::{SimVfs, Vfs};
 
 use super::*;
 
@@ -33,31 +32,32 @@ fn in_pack(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// The target's place in each backlog file that has it.
-fn places(disk: &SimVfs, target: Target) -> Vec<(PathBuf, usize)> {
-    let files = disk.files().into_iter().map(|(path, _)| path);
+/// The target's place in each of the first node's backlog files that has it.
+fn places(cluster: &TestCluster, target: Target) -> Vec<(PathBuf, usize)> {
+    let files = cluster.disks[0].files().into_iter().map(|(path, _)| path);
     let backlog = files.filter(|path| path.extension().is_some_and(|it| it == "backlog"));
-    let place = |path: PathBuf| Some((path.clone(), target(&disk.read(&path).ok()?)?));
+    let place = |path: PathBuf| Some((path.clone(), target(&cluster.vfs(0).read(&path).ok()?)?));
     backlog.filter_map(place).collect()
 }
 
-fn flip(disk: &SimVfs, places: &[(PathBuf, usize)]) {
+fn flip(cluster: &TestCluster, places: &[(PathBuf, usize)]) {
+    let disk = &cluster.disks[0];
     for (path, at) in places {
         disk.corrupt(path, *at, &[disk.peek(path, *at).unwrap() ^ 1]);
     }
 }
 
 /// Fills the WAL with dead data until the target has moved to a backlog file, and flips one of its bits.
-async fn damage(broker: &Broker, disk: &SimVfs, target: Target) -> Vec<(PathBuf, usize)> {
+async fn damage(broker: &Broker, cluster: &TestCluster, target: Target) -> Vec<(PathBuf, usize)> {
     create(broker, json!({"name": "filler"})).await;
     let found = eventually(async || {
         send(broker, "filler", json!([{"body": "x".repeat(200_000)}])).await;
         call(broker, "POST /filler/purge", json!({})).await;
         advance(1_000).await;
-        Some(places(disk, target)).filter(|found| !found.is_empty())
+        Some(places(cluster, target)).filter(|found| !found.is_empty())
     });
     let found = found.await;
-    flip(disk, &found);
+    flip(cluster, &found);
     found
 }
 
@@ -103,7 +103,7 @@ async fn damaged_pack_is_skipped_named_and_dropped() {
     ack(&broker, "q", &next(&broker, "q").await, MARKER.into()).await;
     let intact = finish(&broker, 1, "intact").await;
     packed(&cluster, 2).await;
-    damage(&broker, &cluster.disks[0], in_pack).await;
+    damage(&broker, &cluster, in_pack).await;
 
     let named = json!({"partitions": [0], "records": 1, "payloads": 0});
     for (method, target, count) in [
@@ -156,7 +156,7 @@ async fn damaged_pack_holds_up_no_merge_and_is_kept_if_it_can_be_read_again() {
     let (cluster, broker) = &start(1).await;
     let job = finish(broker, 0, MARKER).await;
     packed(cluster, 1).await;
-    let flipped = damage(broker, &cluster.disks[0], in_pack).await;
+    let flipped = damage(broker, cluster, in_pack).await;
     for _ in 0..3 {
         finish(broker, 0, "later").await;
         packed(cluster, 2).await;
@@ -167,7 +167,7 @@ async fn damaged_pack_holds_up_no_merge_and_is_kept_if_it_can_be_read_again() {
         json!([3, 1])
     );
 
-    flip(&cluster.disks[0], &flipped);
+    flip(cluster, &flipped);
     assert_eq!(delete(broker, DROP).await["deleted"], 0);
     assert_eq!(read(broker, &job).await["result"], MARKER);
     let states = read(broker, "/v1/job-states").await;
@@ -182,7 +182,7 @@ async fn workflow_in_a_damaged_pack_runs_again_only_after_the_drop() {
     let flow = begin(broker, &workflow).await;
     ack(broker, "q", &next(broker, "q").await, MARKER.into()).await;
     packed(cluster, 1).await;
-    damage(broker, &cluster.disks[0], in_pack).await;
+    damage(broker, cluster, in_pack).await;
 
     let listed = read(broker, "/v1/workflows").await;
     assert_eq!(
@@ -203,7 +203,7 @@ async fn job_with_a_damaged_result_is_dropped() {
     let (cluster, broker) = &start(1).await;
     // It is too large for a pack.
     let job = finish(broker, 0, &MARKER.repeat(6_000)).await;
-    damage(broker, &cluster.disks[0], |bytes| position(bytes, MARKER)).await;
+    damage(broker, cluster, |bytes| position(bytes, MARKER)).await;
 
     assert_names_the_command(broker.get(&job).await);
     let listed = read(broker, "/v1/jobs?withArguments=true").await;
@@ -231,7 +231,7 @@ async fn dead_jobs_with_damaged_attempts_are_listed_kept_and_replayed() {
     settle(broker, "q/dead-letter", column(&messages, "/receipt")).await;
     // Their attempts move to disk when they become dormant.
     packed(cluster, JOBS as u64).await;
-    damage(broker, &cluster.disks[0], |bytes| position(bytes, "past\x01")).await;
+    damage(broker, cluster, |bytes| position(bytes, "past\x01")).await;
 
     let listed = read(broker, "/v1/jobs?withArguments=true").await;
     assert_eq!(listed["jobs"].as_array().unwrap().len(), JOBS);
@@ -254,7 +254,7 @@ async fn pack_that_another_replica_has_is_neither_skipped_nor_dropped() {
     let lead = ClusterChange::TransferLeader(None, 1);
     eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
     cluster.ready().await;
-    damage(broker, &cluster.disks[0], in_pack).await;
+    damage(broker, cluster, in_pack).await;
 
     // Node 1 may give up its leadership at any moment.
     let other = &Broker::serve(cluster.node(1)).await;
