@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import jobs
 import routes
 import scenarios
 from judge import Run, Step
@@ -22,8 +23,10 @@ PARTS: dict[str, Callable[[Run], None]] = {
     "background-256": lambda run: scenarios.background(run, 256),
     "background-1024": lambda run: scenarios.background(run, 1024),
     "lanes": scenarios.many_lanes,
+    "followers": jobs.many_followers,
+    "jobs-64": jobs.small_node,
 }
-PARTS |= {f"{name}-detected": PARTS[name] for name in PARTS if name.endswith(("regressions", "-256"))}
+PARTS |= {f"{name}-detected": PARTS[name] for name in PARTS if name.endswith(("regressions", "-256", "-64"))}
 
 
 def main() -> int:

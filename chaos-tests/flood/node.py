@@ -154,14 +154,19 @@ class Node:
 
 @contextlib.contextmanager
 def cluster(
-    broker: Broker, size_mib: int, count: int = 1, capped: bool = False, archive: bool = False
+    broker: Broker,
+    size_mib: int,
+    count: int = 1,
+    capped: bool = False,
+    archive: bool = False,
+    settings: str = "",
 ) -> Iterator[list[Node]]:
-    """Starts nodes with default settings. `capped` also enforces their size with `ulimit -d`."""
+    """Starts nodes with `settings` and the defaults. `capped` also enforces their size with `ulimit -d`."""
     with contextlib.ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="laneway-flood-"))
         stack.callback(shutil.rmtree, folder)
         (folder / "master.key").write_text("07" * 32)
-        settings = f"archive.url = '{(folder / 'archive').as_uri()}'\n" if archive else ""
+        settings += f"archive.url = '{(folder / 'archive').as_uri()}'\n" if archive else ""
         nodes = [Node(broker, folder, at + 1, size_mib, capped, settings) for at in range(count)]
         peers = (
             f"[[nodes]]\nnode = {at + 1}\npeer = '{HOST}:{it.peer_port}'\n" for at, it in enumerate(nodes)
