@@ -56,7 +56,7 @@ impl Generator {
             .collect())
     }
 
-    /// Adds the lists that fit, except where it plays a leader below feature level 10. Returns whether any do.
+    /// Adds the lists that fit, unless it plays a leader below feature level 10. Returns whether it did.
     fn add_lists(&mut self, plan: &mut PackPlan) -> bool {
         let (tables, now) = (self.pair.machine.messages(), self.pair.machine.stamps().wall);
         let jobs = plan.sources.iter().flat_map(|source| match *source {
