@@ -75,7 +75,7 @@ async fn sleep_and_finish(broker: &Broker, message: &Value) {
     assert_eq!(settle(broker, "q/sleep", nap).await[0]["ok"], true);
     sleep::wake(broker, message, "key", json!("signal"))
         .await
-        .expect(200);
+        .expect(204);
     let woken = next(broker, "q").await;
     assert_eq!(ack(broker, "q", &woken, json!("done")).await["ok"], true);
     let job = read(broker, &path("jobs", &message["job"]["id"])).await;
@@ -187,7 +187,7 @@ async fn running_job_finishes_on_a_low_disk() {
     sleep_and_finish(broker, &message).await;
 
     let ack = json!({"type": "ackMessage", "queue": "q", "receipt": forwarded["receipt"]});
-    let send = json!({"type": "sendMessage", "queue": "q", "body": "next"});
+    let send = json!({"type": "sendMessage", "queue": "q", "message": {"body": "next"}});
     let push = json!({"type": "push", "items": [{"queue": "lanes", "payload": 1}]});
     for (operations, status) in [
         (json!([send]), 507),
