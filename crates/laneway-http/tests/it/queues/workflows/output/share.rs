@@ -49,8 +49,8 @@ async fn followers_are_refused_first_and_all_get_the_end() {
     let other = &start_job(broker).await;
     ack(broker, "q", other, Value::Null).await;
     assert_eq!(emit(broker, message, 0, &["a"]).await, "ok");
-    // Together, the copies of this result exceed the whole account.
-    ack(broker, "q", message, "x".repeat(100_000).into()).await;
+    // Together, the copies of this result exceed what is left of the share.
+    ack(broker, "q", message, "x".repeat(10_000).into()).await;
     let endings = followers.into_iter().map(async |mut follower| {
         let stream = follower.answer("GET").await;
         assert_eq!(stream.header("connection"), Some("close"));
