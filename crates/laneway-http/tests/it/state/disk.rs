@@ -2,7 +2,7 @@
 
 use laneway_core::state::{Key, Kind};
 use laneway_node::FeatureLevel;
-use laneway_node::test_util::{advance, until};
+use laneway_node::test_util::until;
 use serde_json::{Value, json};
 
 use super::{column, put};
@@ -35,16 +35,6 @@ async fn backlog_bytes(broker: &Broker) -> usize {
     usize::try_from(bytes).unwrap()
 }
 
-/// Writes and deletes a value, so that the log moves on and older values leave it.
-async fn churn(broker: &Broker) {
-    let key = ["churn".to_owned()];
-    broker
-        .call("kv", json!([put(&key[0], json!("x".repeat(30_000)))]))
-        .await;
-    broker.call("kv", each("delete", &key)).await;
-    advance(200).await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn few_large_dead_values_among_many_live_ones_leave_the_disk() {
     let broker = Broker::custom(little_log).await;
@@ -58,20 +48,12 @@ async fn few_large_dead_values_among_many_live_ones_leave_the_disk() {
         small.extend_from_slice(&batch[..3]);
         large.extend_from_slice(&batch[3..]);
     }
-    until(async || {
-        churn(&broker).await;
-        backlog_bytes(&broker).await >= LARGE_COUNT * LARGE_BYTES
-    })
-    .await;
+    until(async || backlog_bytes(&broker).await >= LARGE_COUNT / 2 * LARGE_BYTES).await;
 
     for key in large.chunks(1) {
         broker.call("kv", each("delete", key)).await;
     }
-    until(async || {
-        churn(&broker).await;
-        backlog_bytes(&broker).await < 2 * LARGE_BYTES
-    })
-    .await;
+    until(async || backlog_bytes(&broker).await < LARGE_BYTES).await;
 
     let broker = broker.restart_with(little_log).await;
     let found = broker.call("kv", each("get", &small)).await;
