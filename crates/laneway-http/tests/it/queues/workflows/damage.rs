@@ -68,9 +68,12 @@ async fn start(nodes: usize) -> (TestCluster, Broker) {
     (cluster, broker)
 }
 
-/// Runs a job in the queue's slot with this index, and returns its path.
-async fn finish(broker: &Broker, slot: u8, result: &str) -> String {
-    let sent = send_to_slot(broker, "q", slot, json!([{"body": "{}", "keep": "1d"}])).await;
+/// Runs a job, and returns its path. `key` is the index of the queue's slot, a dot, and a unique text.
+async fn finish(broker: &Broker, key: &str, result: &str) -> String {
+    let header = format!("Idempotency-Key: laneway-slot-{key}\r\n");
+    let job = json!({"messages": [{"body": "{}", "keep": "1d"}]});
+    let sent = call_with(broker, &header, "POST /q/messages", job).await;
+    let sent = sent.expect(201).json()["messages"].take();
     ack(broker, "q", &next(broker, "q").await, result.into()).await;
     path("jobs", &sent[0]["jobId"])
 }
@@ -101,7 +104,7 @@ async fn damaged_pack_is_skipped_named_and_dropped() {
         .await
         .expect(201);
     ack(&broker, "q", &next(&broker, "q").await, MARKER.into()).await;
-    let intact = finish(&broker, 1, "intact").await;
+    let intact = finish(&broker, "1.a", "intact").await;
     packed(&cluster, 2).await;
     damage(&broker, &cluster, in_pack).await;
 
@@ -154,11 +157,11 @@ async fn damaged_pack_is_skipped_named_and_dropped() {
 #[tokio::test(start_paused = true)]
 async fn damaged_pack_holds_up_no_merge_and_is_kept_if_it_can_be_read_again() {
     let (cluster, broker) = &start(1).await;
-    let job = finish(broker, 0, MARKER).await;
+    let job = finish(broker, "0.a", MARKER).await;
     packed(cluster, 1).await;
     let flipped = damage(broker, cluster, in_pack).await;
-    for _ in 0..3 {
-        finish(broker, 0, "later").await;
+    for key in ["0.b", "0.c", "0.d"] {
+        finish(broker, key, "later").await;
         packed(cluster, 2).await;
     }
     let states = read(broker, "/v1/job-states").await;
@@ -202,7 +205,7 @@ async fn workflow_in_a_damaged_pack_runs_again_only_after_the_drop() {
 async fn job_with_a_damaged_result_is_dropped() {
     let (cluster, broker) = &start(1).await;
     // It is too large for a pack.
-    let job = finish(broker, 0, &MARKER.repeat(6_000)).await;
+    let job = finish(broker, "0.a", &MARKER.repeat(6_000)).await;
     damage(broker, cluster, |bytes| position(bytes, MARKER)).await;
 
     assert_names_the_command(broker.get(&job).await);
@@ -249,7 +252,7 @@ async fn dead_jobs_with_damaged_attempts_are_listed_kept_and_replayed() {
 #[tokio::test(start_paused = true)]
 async fn pack_that_another_replica_has_is_neither_skipped_nor_dropped() {
     let (cluster, broker) = &start(3).await;
-    let job = finish(broker, 0, MARKER).await;
+    let job = finish(broker, "0.a", MARKER).await;
     packed(cluster, 1).await;
     let lead = ClusterChange::TransferLeader(None, 1);
     eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
