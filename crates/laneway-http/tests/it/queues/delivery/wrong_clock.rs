@@ -23,12 +23,19 @@ fn minute(time: &Value) -> &str {
 struct Fixture {
     cluster: TestCluster,
     broker: Broker,
+    /// Simulated time after which the background task under test has noticed a skip.
+    wake_ms: u64,
 }
 
 impl Fixture {
     /// The first node leads, and has the queue `q`.
     async fn start(nodes: usize, error_seconds: i64) -> Self {
-        let cluster = TestCluster::new(nodes, |options| options.partitions = 1);
+        let cluster = TestCluster::new(nodes, |options| {
+            options.partitions = 1;
+            // Heartbeats take most of these tests' time.
+            options.raft.heartbeat_ms = 500;
+            (options.raft.election_ms_min, options.raft.election_ms_max) = (2_000, 3_000);
+        });
         cluster.set_clock_error(&Vec::from_iter(0..nodes), error_seconds);
         let cluster = cluster.start_all().await;
         let lead = ClusterChange::TransferLeader(None, 1);
@@ -36,7 +43,11 @@ impl Fixture {
         cluster.ready().await;
         let broker = Broker::serve(cluster.node(0)).await;
         create(&broker, json!({"name": "q"})).await;
-        Self { cluster, broker }
+        Self {
+            cluster,
+            broker,
+            wake_ms: 6_000,
+        }
     }
 
     /// Sets all clocks, and waits until the metric shows about this offset.
@@ -53,11 +64,11 @@ impl Fixture {
         value.unwrap().split('.').next().unwrap().parse().unwrap()
     }
 
-    /// Skips to this many seconds after the start, and lets every background task wake up.
+    /// Skips to this many seconds after the start, and lets the background tasks wake up.
     async fn skip_to(&self, seconds: u64) {
         let clock = &self.cluster.clock;
         clock.skip(START_SECONDS + seconds - clock.wall_us() / 1_000_000);
-        advance(6_000).await;
+        advance(self.wake_ms).await;
         self.cluster.settle().await;
     }
 
@@ -195,7 +206,8 @@ async fn a_schedule_goes_on_by_the_corrected_clock() {
     for (nodes, error) in CASES {
         // One is created while the clock is wrong, and one before.
         for first_error in [error, 0] {
-            let it = Fixture::start(nodes, first_error).await;
+            let mut it = Fixture::start(nodes, first_error).await;
+            it.wake_ms = 1_500;
             it.put_schedule("*/10 * * * *", "none").await;
             it.cluster.set_clock_error(&Vec::from_iter(0..nodes), error);
             it.skip_to(600).await;
