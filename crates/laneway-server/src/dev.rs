@@ -233,6 +233,8 @@ async fn supervise(
                     _ => say(format_args!("{signal}: killing all nodes")),
                 }
                 phase.send_replace(next);
+                // A node that is cut off would wait for its peers before it stops.
+                controller.end_outage();
             }
             ended = keepers.join_next() => match ended {
                 Some(ended) => ended.context("a node supervisor panicked")?,

@@ -117,6 +117,10 @@ impl Controller {
         state.confirm(Outage { fault, node });
     }
 
+    pub(super) fn end_outage(&self) {
+        self.0.lock().end_outage();
+    }
+
     /// Returns the node's end of a new link.
     pub(crate) fn connect(&self, node: u16) -> io::Result<UnixStream> {
         let (own, nodes_end) = UnixStream::pair()?;

@@ -18,7 +18,7 @@ POST /v1/schedules/s/run | {} | queues.messages.send queues.schedules.manage
 POST /v1/job-actions/cancel | {} | queues.messages.send queues.messages.peek
 POST /v1/job-actions/run-now | {} | queues.messages.peek queues.redrives.start
 POST /v1/job-actions/replay | {} | queues.messages.peek queues.redrives.start
-POST /v1/dead-letters/messages/x/replay | {"payload":"1"} | queues.messages.send queues.redrives.start
+POST /v1/dead-letters/messages/x/replay?queue=q | {"payload":"1"} | queues.messages.send queues.redrives.start
 POST /api/v1/dlq/x/replay | {"payload":1} | queues.messages.send queues.redrives.start
 DELETE /v1/topics/t/subscriptions/x | {} | queues.update queues.messages.send queues.messages.receive
 POST /v1/topics/t/subscriptions | {"url":"http://127.0.0.1:1/"} | queues.update queues.messages.send queues.messages.receive queues.subscriptions.manage
