@@ -156,6 +156,7 @@ impl PayloadStore {
             let Some(inputs) = inputs else {
                 break;
             };
+            self.check_room(&inputs.slots)?;
             for (&number, &slot) in inputs.numbers.iter().zip(&inputs.slots) {
                 self.make_warm(number, slot)
                     .map_err(|error| self.note_damage(error))?;
@@ -191,6 +192,16 @@ impl PayloadStore {
         self.remove_dead(&mut maintenance, &mut report)?;
         self.maintain_rows(&mut maintenance);
         Ok(report)
+    }
+
+    /// Fails if a copy of these files' live bytes cannot fit. Trying would fill the disk on every call.
+    fn check_room(&self, slots: &[FileSlot]) -> Result<(), PayloadError> {
+        let live: u64 = slots.iter().map(|slot| self.index().file(*slot).live).sum();
+        let shared = &self.shared;
+        if shared.vfs.free_bytes(&shared.dir).is_ok_and(|free| free < live) {
+            return Err(sealed::FileError::io(&shared.dir, std::io::ErrorKind::StorageFull.into()).into());
+        }
+        Ok(())
     }
 
     /// Deletes the backlog files that hold nothing live. Spilled files are kept while the rows need a

@@ -385,6 +385,23 @@ fn failing_row_store_does_not_stop_evacuation() {
 }
 
 #[test]
+fn compaction_that_cannot_fit_writes_nothing() {
+    let mut world = evacuated(OPTIONS, 60);
+    for lane in 0..3 {
+        world.run(Op::Trim { lane, count: 14 }).unwrap();
+    }
+    world.checkpoint(true).unwrap();
+    world.vfs.set_disk_bytes(Some(world.vfs.used_bytes() + 1_000));
+    world.store.compact().unwrap_err();
+    let operations = world.vfs.operations();
+    world.store.compact().unwrap_err();
+    assert_eq!(world.vfs.operations(), operations);
+    world.vfs.set_disk_bytes(None);
+    assert!(world.store.compact().unwrap().files_written > 0);
+    world.check();
+}
+
+#[test]
 fn nothing_is_deleted_while_rows_cannot_be_written() {
     let world = evacuated(SPILLING, 400);
     let files = world.store.stats().backlog_files;
