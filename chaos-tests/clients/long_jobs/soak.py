@@ -19,7 +19,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -55,10 +55,9 @@ class Node:
         ports = [args.port + 2 * index for index in range(NODES)]
         peers = ",".join(f"{n}=127.0.0.1:{port + 1}" for n, port in enumerate(ports, 1))
         self.port, self.data, self.peak_mib = ports[at], folder / str(at), 0.0
-        config = folder / f"{at}.toml"
-        config.write_text(f"process_bytes_max = '{args.mib}MiB'\n")
         flags = f"--node {at + 1} --nodes {peers} --listen 127.0.0.1:{self.port}"
-        self.command = [args.binary, "serve", *flags.split(), "--config", str(config)]
+        self.command = [args.binary, "serve", *flags.split()]
+        self.command += ["--process-bytes-max", f"{args.mib}MiB"]
         self.command += ["--data-dir", str(self.data)]
         self.start()
 
@@ -89,6 +88,23 @@ def output_of(number: int) -> list[str]:
     return [f"{number}.{at} {'x' * 200}" for at in range(OUTPUTS)]
 
 
+async def read_events(node: Node, job_id: str) -> tuple[list[str], Any]:
+    """Returns the output of the job's last run, and its result."""
+    values: list[str] = []
+    stream = await Connection.open(node.port)
+    # A stream that was cut has no length for its next chunk.
+    with closing(stream.writer), suppress(ValueError):
+        await stream.start(f"GET /v1/jobs/{job_id}/events")
+        async for event in stream.events():
+            if event["kind"] == "start":
+                values.clear()
+            elif event["kind"] == "output":
+                values.append(event["value"])
+            elif event["kind"] == "end":
+                return values, event["result"]
+    raise EOFError
+
+
 class Load:
     def __init__(self, args: argparse.Namespace, nodes: list[Node]) -> None:
         self.args, self.nodes, self.ledger = args, nodes, Ledger()
@@ -115,7 +131,11 @@ class Load:
         number, ledger = self.numbers, self.ledger
         self.numbers += 1
         await asyncio.sleep(self.started + number / self.args.rate - time.monotonic())
-        job = {"name": "answer", "arguments": {"number": number}, "keep": self.args.keep}
+        job = {
+            "name": "answer",
+            "arguments": {"number": number},
+            "keep": self.args.keep,
+        }
         job_id = (await node.call(f"POST {QUEUE}/jobs", job))["id"]
         ledger.sent += 1
         if number in ledger.unconfirmed:
@@ -149,23 +169,16 @@ class Load:
         self.ledger.errors.update(codes)
         return not codes
 
-    async def follow(self, node: Connection) -> None:
+    async def follow(self, _: Connection) -> None:
         number, job_id = await self.to_follow.get()
-        values: list[str] = []
         try:
-            await node.start(f"GET /v1/jobs/{job_id}/events")
-            async for event in node.events():
-                if event["kind"] == "start":
-                    values.clear()
-                elif event["kind"] == "output":
-                    values.append(event["value"])
-                elif event["kind"] == "end":
-                    if (values, event["result"]) != (output_of(number), number):
-                        raise RuntimeError(f"job {job_id} gave {values} and {event}")
-                    self.ledger.followed += 1
-        except ValueError as error:
-            raise EOFError from error
-        await node.reader.readline()
+            outcome = await read_events(random.choice(self.nodes), job_id)
+        except BaseException:
+            self.to_follow.put_nowait((number, job_id))
+            raise
+        if outcome != (output_of(number), number):
+            raise RuntimeError(f"job {job_id} gave {outcome}")
+        self.ledger.followed += 1
 
     async def check_unfinished(self, node: Connection) -> None:
         """The response to an ack can be lost in a kill, so ask the broker about those jobs."""
@@ -229,6 +242,8 @@ def faults(load: Load, samples: list[tuple[float, float]]) -> list[str]:
         found.append(f"{len(ledger.unfinished)} confirmed jobs did not finish")
     if ledger.sent < 0.99 * args.rate * 60 * args.minutes:
         found.append(f"only {ledger.sent} jobs were sent")
+    if ledger.followed < 0.99 * ledger.sent / FOLLOWED_SHARE:
+        found.append(f"only {ledger.followed} jobs were followed to their end")
     refusals = ("429", "507", "limit_reached")
     found += [f"a node refused work with {it}" for it in refusals if ledger.errors[it]]
     if max(node.peak_mib for node in load.nodes) > args.mib:
@@ -236,7 +251,9 @@ def faults(load: Load, samples: list[tuple[float, float]]) -> list[str]:
     for name, values in zip(("memory", "disk"), zip(*samples), strict=True):
         before = statistics.mean(values[3 * sixth : 4 * sixth])
         after = statistics.mean(values[-sixth:])
-        print(f"{name}: {before:.0f} MiB before the second kill, {after:.0f} at the end")
+        print(
+            f"{name}: {before:.0f} MiB before the second kill, {after:.0f} at the end"
+        )
         if after > GROWTH_MAX * before:
             found.append(f"{name} still grows")
     return found
