@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 112] = [
+const FILES: [&str; 118] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -124,6 +124,12 @@ const FILES: [&str; 112] = [
     "kept-jobs-1.bin",
     "subscribe-paused-1.bin",
     "all-retries-1.bin",
+    "key-pack-frame-1.bin",
+    "key-packs-entry-1.bin",
+    "key-packs-rows-1.bin",
+    "packed-lists-frame-1.bin",
+    "packed-lists-source-1.bin",
+    "pin-values-entry-1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {
