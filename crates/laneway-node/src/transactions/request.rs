@@ -32,7 +32,7 @@ pub struct StateRequest {
     pub drops_duplicates: bool,
     /// Its pushes are encrypted even if their queues are not.
     pub encrypts: bool,
-    /// It stores the outcome of consumed work, so a full node or a low disk admits it like a transaction that acks.
+    /// It stores the outcome of consumed work, so it may use the reserves of a transaction that acks.
     pub is_draining: bool,
 }
 

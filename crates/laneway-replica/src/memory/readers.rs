@@ -1,4 +1,4 @@
-//! The share of *waiting readers*: the followers of jobs, and the requests that wait for a result or a KV key.
+//! The share of *waiting readers*: followers of jobs, and requests that wait for a result or a KV key.
 //!
 //! They stay for long and finish no work, so they are refused before senders and workers are.
 

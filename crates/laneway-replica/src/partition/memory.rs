@@ -44,7 +44,7 @@ impl Running {
             Ask::Bundle(_) if state.is_some_and(|part| part.drops_duplicates) => Growth::None,
             Ask::Bundle(bundle) => bundle.pushes.iter().map(of_push).fold(Growth::None, Growth::and),
             Ask::Command(command, _) => match machine.growth(command) {
-                // Below this level a job's lists stay in memory after its end, so deliveries do not bound them.
+                // Below this level lists outlive their job in memory, so deliveries do not bound them.
                 Growth::Finishing(bytes) if !self.context.level.allows(FeatureLevel::RELEASE_0_10) => {
                     Growth::Urgent(bytes)
                 }

@@ -30,8 +30,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub(super) enum BackupCommand {
     /// Copy the whole cluster into one file while it serves.
     Create {
-        /// A new file, or - for standard output. In an existing directory, each backup gets a new file that is
-        /// named after the time.
+        /// A new file, or - for standard output. In an existing directory, each backup gets a new file that
+        /// is named after the time.
         #[arg(value_parser = crate::flags::path())]
         file: PathBuf,
     },
