@@ -316,6 +316,11 @@ export interface components {
       roles: string[];
       token: string;
     };
+    Damage: {
+      partitions: number[];
+      payloads: number;
+      records: number;
+    };
     DeadLetterFigures: {
       currentMessages: number;
       totalMessages: number;
@@ -393,6 +398,7 @@ export interface components {
       pending: number;
     };
     DeletedRecords: {
+      damage?: components['schemas']['Damage'] | null;
       deleted: number;
       dryRun: boolean;
       nextCursor?: string | null;
@@ -845,6 +851,7 @@ export interface components {
       windowSeconds: number;
     };
     JobPage: {
+      damage?: components['schemas']['Damage'] | null;
       jobs: components['schemas']['Job'][];
       missingPartitions?: string[];
       nextCursor?: string | null;
@@ -859,6 +866,7 @@ export interface components {
     JobState: 'waiting' | 'ready' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped';
     JobStates: {
       cancelled: number;
+      damage?: components['schemas']['Damage'] | null;
       failed: number;
       missingPartitions?: string[];
       nextCursor?: string | null;
@@ -1166,6 +1174,7 @@ export interface components {
       popMaintenanceMode: boolean;
     };
     MatchedJobs: {
+      damage?: components['schemas']['Damage'] | null;
       done: number;
       matched: number;
       newestAt?: string | null;
@@ -1375,6 +1384,7 @@ export interface components {
     NodeUsage: {
       diskFreeBytes: number;
       diskLow: boolean;
+      diskProblem?: string | null;
       memoryBytes: number;
       node: number;
       version: string;
@@ -2374,6 +2384,7 @@ export interface components {
       data_dir: string;
       disk_free_bytes: number;
       disk_low: boolean;
+      disk_problem?: string | null;
       groups: components['schemas']['GroupStatus'][];
       http: components['schemas']['HttpStatus'];
       node: number;
@@ -3061,6 +3072,7 @@ export interface components {
       queue: string;
     };
     WorkflowPage: {
+      damage?: components['schemas']['Damage'] | null;
       missingPartitions?: string[];
       nextCursor?: string | null;
       workflows: components['schemas']['Workflow'][];
@@ -4169,6 +4181,7 @@ export interface components {
         query: {
           queue?: string;
           olderThan?: number;
+          damaged?: boolean;
           dryRun?: boolean;
           cursor?: string;
         };
@@ -5098,6 +5111,7 @@ export type CorrectedPayload = components['schemas']['CorrectedPayload'];
 export type CpuMetrics = components['schemas']['CpuMetrics'];
 export type CreateKey = components['schemas']['CreateKey'];
 export type CreatedKey = components['schemas']['CreatedKey'];
+export type Damage = components['schemas']['Damage'];
 export type DeadLetterFigures = components['schemas']['DeadLetterFigures'];
 export type DeadLetterList = components['schemas']['DeadLetterList'];
 export type DeadLetterRequest = components['schemas']['DeadLetterRequest'];

@@ -234,6 +234,12 @@ class CreatedKey(TypedDict):
     token: str
 
 
+class Damage(TypedDict):
+    partitions: list[int]
+    payloads: int
+    records: int
+
+
 class DeadLetterFigures(TypedDict):
     currentMessages: int
     totalMessages: int
@@ -290,6 +296,7 @@ class DeletedMessages(TypedDict):
 
 
 class DeletedRecords(TypedDict):
+    damage: NotRequired[Damage | None]
     deleted: int
     dryRun: bool
     nextCursor: NotRequired[str | None]
@@ -554,6 +561,7 @@ JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "faile
 
 class JobStates(TypedDict):
     cancelled: int
+    damage: NotRequired[Damage | None]
     failed: int
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
@@ -826,6 +834,7 @@ class MaintenanceResponse(TypedDict):
 
 
 class MatchedJobs(TypedDict):
+    damage: NotRequired[Damage | None]
     done: int
     matched: int
     newestAt: NotRequired[str | None]
@@ -953,6 +962,7 @@ class NodeFeatures(TypedDict):
 class NodeUsage(TypedDict):
     diskFreeBytes: int
     diskLow: bool
+    diskProblem: NotRequired[str | None]
     memoryBytes: int
     node: int
     version: str
@@ -3064,6 +3074,7 @@ class StatusResponse(TypedDict):
     data_dir: str
     disk_free_bytes: int
     disk_low: bool
+    disk_problem: NotRequired[str | None]
     groups: list[GroupStatus]
     http: HttpStatus
     node: int
@@ -3270,6 +3281,7 @@ class Workflow(TypedDict):
 
 
 class WorkflowPage(TypedDict):
+    damage: NotRequired[Damage | None]
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
     workflows: list[Workflow]
@@ -3401,6 +3413,7 @@ class Job(TypedDict):
 
 
 class JobPage(TypedDict):
+    damage: NotRequired[Damage | None]
     jobs: list[Job]
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]

@@ -1226,6 +1226,7 @@ def delete_v1_jobs(
     *,
     queue: str | None = None,
     older_than: int | None = None,
+    damaged: bool | None = None,
     dry_run: bool | None = None,
     cursor: str | None = None,
 ) -> Request[DeletedRecords]:
@@ -1234,7 +1235,7 @@ def delete_v1_jobs(
         "DELETE",
         "/v1/jobs",
         [],
-        {"queue": queue, "olderThan": older_than, "dryRun": dry_run, "cursor": cursor},
+        {"queue": queue, "olderThan": older_than, "damaged": damaged, "dryRun": dry_run, "cursor": cursor},
     )
 
 
