@@ -45,9 +45,11 @@ pub(crate) fn batch(body_bytes: usize) -> u64 {
     parsing(body_bytes, 0).max(body_bytes as u64 + 5 * body_bytes.min(CONTENT_BYTES_MAX) as u64)
 }
 
-/// An entry of an append may be as short as `{},`.
-pub(crate) fn append(body_bytes: usize) -> u64 {
-    batch(body_bytes) + (body_bytes / 3).min(BATCH_MAX * APPEND_ENTRIES_MAX) as u64 * ENTRY_BYTES
+/// Each entry is an object, so the braces bound their number. Assuming the shortest entries instead would
+/// keep a few large values out of a small node, and their job could never end.
+pub(crate) fn append(body: &[u8]) -> u64 {
+    let braces = body.iter().filter(|byte| **byte == b'{').count();
+    batch(body.len()) + braces.min(BATCH_MAX * APPEND_ENTRIES_MAX) as u64 * ENTRY_BYTES
 }
 
 /// The replay of a dead letter with a new payload.
@@ -145,6 +147,16 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn append_is_charged_for_the_entries_that_it_can_have() {
+        let few_large = format!(
+            r#"{{"receipts":[{{"output":[{{"value":"{}"}}]}}]}}"#,
+            "x".repeat(400_000)
+        );
+        assert!(append(few_large.as_bytes()) < 3 * MIB);
+        assert!(append("{},".repeat(100_000).as_bytes()) > 100_000 * ENTRY_BYTES);
+    }
 
     #[test]
     fn highest_peak_of_many_lanes_covers_the_measured_one_unless_the_limit_has_a_margin() {

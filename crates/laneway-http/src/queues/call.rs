@@ -59,10 +59,8 @@ impl Call {
         if bytes > APPEND_BYTES_MAX {
             return Err(ApiError::too_large_for("the body", bytes, APPEND_BYTES_MAX));
         }
-        self.gateway
-            .bodies
-            .reserve_peak(&mut self.body, peak::append(bytes))
-            .await
+        let peak = peak::append(&self.body.bytes);
+        self.gateway.bodies.reserve_peak(&mut self.body, peak).await
     }
 
     /// Receives the request. Like an unknown field, a query parameter that is not in `parameters` is
