@@ -130,9 +130,6 @@ pub struct NodeUsage {
     pub disk_free_bytes: u64,
     /// The node rejects new messages because its disk is low.
     pub disk_low: bool,
-    /// Why the disk is low, such as a lack of space or of inodes, and what to do about it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk_problem: Option<String>,
     pub memory_bytes: u64,
 }
 

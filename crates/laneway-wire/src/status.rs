@@ -69,9 +69,6 @@ pub struct StatusResponse {
     pub disk_free_bytes: u64,
     /// Pushes are rejected because the disk is low.
     pub disk_low: bool,
-    /// Why the disk is low, such as a lack of space or of inodes, and what to do about it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk_problem: Option<String>,
     /// Pops that wait.
     pub parked_pops: u64,
     /// The catalog, then the partitions.

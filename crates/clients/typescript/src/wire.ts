@@ -1384,7 +1384,6 @@ export interface components {
     NodeUsage: {
       diskFreeBytes: number;
       diskLow: boolean;
-      diskProblem?: string | null;
       memoryBytes: number;
       node: number;
       version: string;
@@ -2384,7 +2383,6 @@ export interface components {
       data_dir: string;
       disk_free_bytes: number;
       disk_low: boolean;
-      disk_problem?: string | null;
       groups: components['schemas']['GroupStatus'][];
       http: components['schemas']['HttpStatus'];
       node: number;

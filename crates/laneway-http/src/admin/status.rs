@@ -48,7 +48,6 @@ fn answer(status: NodeStatus, readiness: Readiness, http: HttpStatus) -> StatusR
         data_dir: status.data_dir,
         disk_free_bytes: status.disk_free_bytes,
         disk_low: status.disk_low,
-        disk_problem: status.disk_problem,
         parked_pops: status.parked_pops,
         groups: status.groups.iter().map(group_status).collect(),
         storage: storage(&status.storage),

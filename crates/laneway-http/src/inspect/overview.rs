@@ -228,7 +228,6 @@ pub(crate) async fn nodes(gateway: Gateway, request: Request) -> Result<Response
             version: usage.version,
             disk_free_bytes: usage.disk_free_bytes,
             disk_low: usage.disk_low,
-            disk_problem: usage.disk_problem,
             memory_bytes: usage.memory_bytes,
         });
     Ok(json::response(

@@ -268,8 +268,6 @@ pub struct NodeStatus {
     pub disk_free_bytes: u64,
     /// Whether the node refuses pushes because its disk is nearly full.
     pub disk_low: bool,
-    /// Why the disk is low, and what to do about it.
-    pub disk_problem: Option<String>,
     /// The node's Raft groups: first the catalog, and then the partitions.
     pub groups: Vec<GroupStatus>,
     /// Storage figures.

@@ -18,9 +18,6 @@ pub struct NodeUsage {
     pub version: String,
     pub disk_free_bytes: u64,
     pub disk_low: bool,
-    /// A peer gives it in a call of its own.
-    #[serde(skip)]
-    pub disk_problem: Option<String>,
     pub memory_bytes: u64,
     pub(super) sent: u64,
     pub(super) acknowledged: u64,
@@ -32,12 +29,6 @@ impl Inspector {
         Box::pin(async move {
             let mut nodes = vec![self.usage()];
             nodes.extend(self.ask_peers(&ReadUsage).await.received());
-            for usage in nodes.iter_mut().skip(1).filter(|usage| usage.disk_low) {
-                let problem = self
-                    .router
-                    .ask_nodes(vec![usage.node], PEER_TIMEOUT, &ReadDiskProblem);
-                usage.disk_problem = problem.await.received().flatten().next();
-            }
             nodes.sort_by_key(|usage| usage.node);
             nodes
         })
@@ -57,7 +48,6 @@ impl Inspector {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             disk_free_bytes: disk.free_bytes(),
             disk_low: disk.is_low(),
-            disk_problem: disk.problem(),
             memory_bytes: process::memory_bytes(),
             sent: traffic.sent.load(Relaxed),
             acknowledged: traffic.acknowledged.load(Relaxed),
@@ -77,20 +67,5 @@ impl AtNode for ReadUsage {
 
     async fn run(self, inspector: &Inspector, _: u16) -> Result<NodeUsage, String> {
         Ok(inspector.usage())
-    }
-}
-
-/// Asks a node why its disk is low.
-#[derive(Debug)]
-pub(crate) struct ReadDiskProblem;
-unit_body!(ReadDiskProblem);
-
-impl AtNode for ReadDiskProblem {
-    const CONNECTION: Connection = Connection::Control;
-    type Host = Inspector;
-    type Answer = Option<String>;
-
-    async fn run(self, inspector: &Inspector, _: u16) -> Result<Option<String>, String> {
-        Ok(inspector.router.replicas.disk.problem())
     }
 }

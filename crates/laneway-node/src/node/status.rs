@@ -158,7 +158,6 @@ impl Node {
             data_dir: inner.replicas.data_dir.display().to_string(),
             disk_free_bytes: inner.replicas.disk.free_bytes(),
             disk_low: inner.replicas.disk.is_low(),
-            disk_problem: inner.replicas.disk.problem(),
             groups,
             storage: self.storage_status(),
             parked_pops: inner.waiters.parked(),

@@ -311,7 +311,6 @@ verbs! {
         154: messages::deferred::ConfirmDeletion => messages,
         161: routing::features::PinLevel => router,
         162: messages::controls::held_clock::ReadHeldClock => messages,
-        169, level 10: crate::inspect::nodes::ReadDiskProblem => inspector,
         172: backup::source::FetchFrom => router,
         175: backup::log::ReadLog => router,
         185: messages::rollups::exchange::ShareCells => messages,

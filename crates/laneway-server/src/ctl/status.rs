@@ -58,9 +58,6 @@ fn status(status: &StatusResponse) -> String {
         "data in {data_dir}, {} MiB free{low}",
         mib(status.disk_free_bytes)
     );
-    if let Some(problem) = &status.disk_problem {
-        let _ = writeln!(text, "  {}", masked(problem));
-    }
     let storage = &status.storage;
     let (backlog, live) = (mib(storage.backlog_bytes), mib(storage.backlog_live_bytes));
     let (wal, dedup, checkpoint) = (

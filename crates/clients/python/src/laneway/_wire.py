@@ -962,7 +962,6 @@ class NodeFeatures(TypedDict):
 class NodeUsage(TypedDict):
     diskFreeBytes: int
     diskLow: bool
-    diskProblem: NotRequired[str | None]
     memoryBytes: int
     node: int
     version: str
@@ -3074,7 +3073,6 @@ class StatusResponse(TypedDict):
     data_dir: str
     disk_free_bytes: int
     disk_low: bool
-    disk_problem: NotRequired[str | None]
     groups: list[GroupStatus]
     http: HttpStatus
     node: int

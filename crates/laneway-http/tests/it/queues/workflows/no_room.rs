@@ -231,37 +231,30 @@ async fn results_never_fill_a_low_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lack_of_inodes_is_named_by_every_node() {
+async fn lack_of_inodes_makes_a_disk_low_and_is_named() {
     let cluster = TestCluster::start_of(3, |options| options.partitions = 1).await;
     eventually(async || cluster.node(0).finalize_upgrade().await.ok()).await;
     let broker = &Broker::serve(cluster.node(0)).await;
     create(broker, json!({"name": "q"})).await;
     cluster.disks.iter().for_each(|disk| disk.set_out_of_inodes(true));
-    let named = async || {
+    let low = async || {
         let nodes = read(broker, "/v1/overview/nodes").await;
-        column(&nodes["nodes"], "/diskProblem")
+        column(&nodes["nodes"], "/diskLow")
             .to_string()
-            .matches("no inodes left")
+            .matches("true")
             .count()
     };
-    until(async || named().await == 3).await;
+    until(async || low().await == 3).await;
     let refusal = refused_send(broker).await;
     assert!(
         refusal.contains("no inodes left") && !refusal.contains("bytes are free"),
         "{refusal}"
-    );
-    let status = read(broker, "/admin/v1/status").await;
-    assert!(
-        status["disk_problem"]
-            .as_str()
-            .unwrap()
-            .contains("no inodes left")
     );
 
     cluster
         .disks
         .iter()
         .for_each(|disk| disk.set_out_of_inodes(false));
-    until(async || named().await == 0).await;
+    until(async || low().await == 0).await;
     send(broker, "q", jobs(1)).await;
 }
