@@ -4,10 +4,11 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use laneway_client::wire::limits::ITEMS_MAX;
 use laneway_client::wire::{AckItem, AckResult, AckStatus, Object};
-use laneway_client::{Ack, Client};
+use laneway_client::{Ack, Client, ClientError};
 
 use super::input::Lines;
 use super::queues::{lane_id, reject_message_queue};
+use super::retry::{random_id, retrying};
 use super::table::masked;
 use super::terminal::{Exit, note};
 use super::{fail_after_printing, shown};
@@ -54,7 +55,14 @@ impl AckArgs {
             Some(lane) => self.transactions.iter().map(|id| self.ack(lane, id)).collect(),
             None => self.read_input()?,
         };
-        let results = client.ack(&acks).await?;
+        let client = &client.with_request_id(&random_id());
+        // Other failures are not retried, so that a wrong address fails at once.
+        let results = match client.ack(&acks).await {
+            Err(ClientError::Refused(refusal)) if refusal.code == "outcome_unknown" => {
+                retrying(|| client.ack(&acks)).await?
+            }
+            result => result?,
+        };
         if acks.len() > 1 && matches!(acks[0].status, AckStatus::Failed | AckStatus::DeadLetter) {
             note("only the first of these messages in each lane fails; those after it are delivered again");
         }

@@ -313,7 +313,14 @@ impl WaitArgs {
         while !is_decided(&record) && !left().is_zero() {
             // A node that is shutting down ends a long poll at once.
             tokio::time::sleep(POLL_INTERVAL).await;
-            record = retrying(|| read(left().min(LONG_POLL))).await?;
+            let wait_or_poll = || async {
+                match read(left().min(LONG_POLL)).await {
+                    // The node has no room for another waiting reader.
+                    Err(ClientError::Refused(refusal)) if refusal.status == 429 => read(Duration::ZERO).await,
+                    result => result,
+                }
+            };
+            record = retrying(wait_or_poll).await?;
         }
         Ok(record)
     }
