@@ -26,7 +26,12 @@ const STEPS: [&str; 5] = [
 const NEAR_LINES: usize = 10;
 
 /// Steps that need no failpoint of their own: the file, a part of the line, and the reason.
-const WITHOUT: [(&str, &str, &str); 7] = [
+const WITHOUT: [(&str, &str, &str); 8] = [
+    (
+        "src/bootstrap_record.rs",
+        "sync_d",
+        "only the file's existence counts, and each start writes it if it is missing",
+    ),
     (
         "src/snapshot.rs",
         "hard_link(",

@@ -388,7 +388,7 @@ fn failing_row_store_does_not_stop_evacuation() {
 fn compaction_that_cannot_fit_writes_nothing() {
     let mut world = evacuated(OPTIONS, 60);
     for lane in 0..3 {
-        world.run(Op::Trim { lane, count: 14 }).unwrap();
+        world.run(Op::Trim { lane, count: 8 }).unwrap();
     }
     world.checkpoint(true).unwrap();
     world.vfs.set_disk_bytes(Some(world.vfs.used_bytes() + 1_000));
