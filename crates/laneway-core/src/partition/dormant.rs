@@ -261,6 +261,7 @@ impl PartitionMachine {
             StateCommand::Claim(claim) => self.wake_all(claim.lanes.iter().copied()),
             StateCommand::DropStreamState { .. }
             | StateCommand::PinValues(_)
+            | StateCommand::DropKeyPacks(_)
             | StateCommand::PackKeys(_)
             | StateCommand::UnpackKeys(_) => {}
         }

@@ -311,6 +311,7 @@ impl PartitionMachine {
             | Command::ReclaimLanes(_)
             | Command::MakeLanesDormant(_)
             | Command::State(StateCommand::DropStreamState { .. } | StateCommand::PinValues(_))
+            | Command::State(StateCommand::DropKeyPacks(_))
             // A deletion may need its key unpacked, and whatever stays is packed again.
             | Command::State(StateCommand::PackKeys(_) | StateCommand::UnpackKeys(_))
             // The catalog or the first phase has admitted these.

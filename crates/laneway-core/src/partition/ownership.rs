@@ -58,7 +58,10 @@ impl PartitionMachine {
             )
             | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })
             | Command::State(
-                StateCommand::PinValues(_) | StateCommand::PackKeys(_) | StateCommand::UnpackKeys(_),
+                StateCommand::PinValues(_)
+                | StateCommand::PackKeys(_)
+                | StateCommand::UnpackKeys(_)
+                | StateCommand::DropKeyPacks(_),
             )
             | Command::Claim(_)
             | Command::Extend(_)

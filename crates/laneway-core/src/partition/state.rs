@@ -51,6 +51,10 @@ impl PartitionMachine {
                 packs.into_iter().for_each(|pack| self.pack_keys(pack));
                 Outcome::reply(Reply::Ticked)
             }
+            StateCommand::DropKeyPacks(packs) => {
+                packs.into_iter().for_each(|pack| self.drop_key_pack(pack));
+                Outcome::reply(Reply::Ticked)
+            }
             StateCommand::UnpackKeys(keys) => {
                 keys.into_iter().for_each(|key| self.unpack_key(key));
                 Outcome::reply(Reply::Ticked)

@@ -28,6 +28,8 @@ pub enum StateCommand {
     PackKeys(Vec<NewKeyPack>),
     /// Gives packed keys their own rows again.
     UnpackKeys(Vec<UnpackedKey>),
+    /// Deletes key packs with their keys, because their frames are damaged. Needs feature level 10.
+    DropKeyPacks(Vec<PackId>),
 }
 
 impl StateCommand {
@@ -40,7 +42,8 @@ impl StateCommand {
             | Self::TransactMessages(..)
             | Self::Claim(_)
             | Self::DropStreamState { .. }
-            | Self::PinValues(_) => Vec::new(),
+            | Self::PinValues(_)
+            | Self::DropKeyPacks(_) => Vec::new(),
         }
     }
 }

@@ -29,6 +29,7 @@ use crate::messages::leader::Leader;
 use crate::messages::records::damage::has_one_replica;
 use crate::messages::records::packs::decode_job;
 use crate::messages::records::read::Response;
+use crate::quotas::DEFAULT_PROJECT;
 use crate::routing::{AtLeader, unreadable};
 
 /// The jobs that one command deletes.
@@ -188,7 +189,7 @@ impl AtLeader for DropDamaged {
         }
         let packed: usize = loss.entries.iter().map(|pack| pack.entries.len()).sum();
         let answer = (
-            (packed + loss.jobs.len()) as u64,
+            (packed + loss.jobs.len() + loss.keys) as u64,
             Damage::of(group, 0, loss.kept.len() as u64),
         );
         if !self.dry_run {
@@ -205,6 +206,9 @@ struct Loss {
     entries: Vec<PackedEntries>,
     /// Those in legacy packs, and those in memory that have a damaged value.
     jobs: Vec<JobId>,
+    /// The packs of Celery's results, and the number of their keys.
+    key_packs: Vec<PackId>,
+    keys: usize,
     /// The project's intact packs in each slot that may lose a workflow's entry.
     slots_with_workflows: Vec<Vec<PackView>>,
     /// The damaged payloads that something else needs.
@@ -218,11 +222,16 @@ impl Loss {
         loss.kept = needed(machine, damaged);
         let mut slots = BTreeSet::new();
         for &(slot, frame) in &all {
+            let id = PackId { slot, frame };
+            if let Some(pack) = machine.key_pack(id).filter(|_| project == DEFAULT_PROJECT) {
+                loss.kept.remove(&(value_lane(slot), frame));
+                loss.key_packs.push(id);
+                loss.keys += usize::from(pack.remaining());
+            }
             if pack_at(tables, slot, frame).is_none_or(|(owner, _)| owner != project) {
                 continue;
             }
             loss.kept.remove(&(value_lane(slot), frame));
-            let id = PackId { slot, frame };
             if let Some(pack) = tables.record_pack(id) {
                 // The ids are lost with the frame. Lists that have a row of their own expire later.
                 let indexes = (0..pack.summary.count).filter(|index| pack.holds(*index));
@@ -340,8 +349,13 @@ impl Leader<'_> {
                 .await?;
         }
         if !heads.is_empty() {
-            let command = Command::State(StateCommand::PinValues(heads));
-            self.partition.ask(Ask::Command(command, Bytes::new()), 0).await?;
+            for command in [
+                StateCommand::DropKeyPacks(loss.key_packs),
+                StateCommand::PinValues(heads),
+            ] {
+                let ask = Ask::Command(Command::State(command), Bytes::new());
+                self.partition.ask(ask, 0).await?;
+            }
         }
         self.scan_store(move |store| store.salvage(&loss.kept)).await
     }

@@ -229,6 +229,18 @@ fn pin_values_is_golden() {
 }
 
 #[test]
+fn drop_key_packs_is_golden() {
+    let (slot, frame) = (Slot(3), Offset(300));
+    let pack = laneway_core::messages::jobs::PackId { slot, frame };
+    let entry = Entry {
+        commands: vec![Command::State(StateCommand::DropKeyPacks(vec![pack]))],
+        ..entry()
+    };
+    let stored = golden("drop-key-packs-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
 fn state_rows_are_golden() {
     let (mut machine, entry) = (PartitionMachine::new(PartitionId(0), Limits::default()), entry());
     machine.begin_entry(entry.stamps);

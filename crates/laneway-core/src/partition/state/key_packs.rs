@@ -131,11 +131,15 @@ impl PartitionMachine {
         }
     }
 
-    fn drop_key_pack(&mut self, id: PackId) {
+    pub(super) fn drop_key_pack(&mut self, id: PackId) {
         if self.tables.state.packs.rows.contains_key(&id) {
             self.remove_row(RowKey::State(StateKey::KeyPack(id)));
             self.values().release(id.slot, id.frame);
         }
+    }
+
+    pub fn key_pack(&self, id: PackId) -> Option<&KeyPack> {
+        self.tables.state.packs.rows.get(&id).map(|pack| &**pack)
     }
 
     /// The earliest time at which all entries of a pack have expired.

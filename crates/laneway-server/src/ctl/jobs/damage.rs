@@ -14,7 +14,7 @@ pub(super) fn check(output: String, damage: Option<&Damage>) -> Result<String> {
 }
 
 pub(super) async fn delete(client: &Client, dry_run: bool, json: bool, yes: bool) -> Result<String> {
-    const WHAT: &str = "damaged record(s) of finished jobs and workflows";
+    const WHAT: &str = "damaged record(s) of finished jobs, workflows and Celery tasks";
     if !dry_run && !yes {
         let count = client.delete_damaged_records(true).await?.deleted;
         terminal::confirm(&format!(
@@ -30,7 +30,7 @@ pub(super) async fn delete(client: &Client, dry_run: bool, json: bool, yes: bool
     };
     let problem = format!(
         "{payloads} damaged payload(s) stay, because they belong to messages, KV entries, open or dead jobs, \
-         workflows that are not packed, or another project; delete those, and run this again"
+         workflows that are not packed, or another project; delete or overwrite those, and run this again"
     );
     fail_after_printing(&output, &problem)
 }

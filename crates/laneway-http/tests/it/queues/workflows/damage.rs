@@ -97,6 +97,30 @@ async fn assert_file_is_replaced(cluster: &TestCluster) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn damaged_pack_of_celery_results_is_dropped() {
+    use laneway_core::state::{Key, Kind};
+
+    let (cluster, broker) = start(1).await;
+    let names = (0..).map(|at: u32| format!("celery-task-meta-{at}"));
+    let in_one_slot = |name: &String| Key::new(Kind::Kv, "celery", name).slot().0 == 0;
+    let keys = Vec::from_iter(names.filter(in_one_slot).take(20));
+    let put = |key| json!({"op": "put", "ns": "celery", "key": key, "value": MARKER, "ttlSeconds": 86_400});
+    let puts = Value::from_iter(keys.iter().map(put));
+    broker.post("/api/v1/kv", &puts).await.expect(200);
+    until(async || cluster.node(0).memory().stored_bytes_of(RowKind::State) < 2_500).await;
+    // Only a pack has the keys beside their values.
+    damage(&broker, &cluster, |bytes| position(bytes, "celery-task-meta-")).await;
+    let lost = &format!("/api/v1/kv/celery/{}", keys[0]);
+    broker.get(lost).await.expect(500);
+
+    let expected = json!({"deleted": 20, "dryRun": false, "nextCursor": null});
+    assert_eq!(delete(&broker, DROP).await, expected);
+    assert_file_is_replaced(&cluster).await;
+    broker.post("/api/v1/kv", &puts).await.expect(200);
+    assert!(broker.get(lost).await.expect(200).body.contains(MARKER));
+}
+
+#[tokio::test(start_paused = true)]
 async fn damaged_pack_is_skipped_named_and_dropped() {
     let (mut cluster, broker) = start(1).await;
     let chosen = json!({"messages": [{"body": "{}", "keep": "1d", "jobId": CHOSEN}]});
