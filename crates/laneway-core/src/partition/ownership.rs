@@ -57,12 +57,8 @@ impl PartitionMachine {
                 | MessageCommand::MakeJobsDormant(_),
             )
             | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })
-            | Command::State(
-                StateCommand::PinValues(_)
-                | StateCommand::PackKeys(_)
-                | StateCommand::UnpackKeys(_)
-                | StateCommand::DropKeyPacks(_),
-            )
+            | Command::State(StateCommand::PackKeys(_) | StateCommand::UnpackKeys(_))
+            | Command::State(StateCommand::PinValues(_) | StateCommand::DropKeyPacks(_))
             | Command::Claim(_)
             | Command::Extend(_)
             | Command::ReleaseClaim(_)
