@@ -63,10 +63,11 @@ pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
         state.join("identity").exists(),
         "the data is outside the state directory, where the unit cannot write"
     );
-    ensure!(
-        fs::read_dir(root.join("var/lib/laneway-state/laneway"))?.count() == 1,
-        "the bootstrap is not recorded in the second state directory"
-    );
+    // The node listens before it has bootstrapped its cluster.
+    node.wait_until("the bootstrap's record in the second state directory", |_| {
+        let mut files = fs::read_dir(root.join("var/lib/laneway-state/laneway")).ok()?;
+        files.next()?.ok()
+    })?;
     for line in values("ExecReload") {
         output(command(line).env("MAINPID", node.id().to_string()))?;
     }
