@@ -117,7 +117,10 @@ fn the_state_directory_stands_in_for_one_that_cannot_be_written() {
     assert_fails(refusal(&inside, &state), "outside data_dir");
     assert_fails(refusal(&unwritable, &unwritable), "cannot write bootstrap_file");
 
-    Broker::serve_as(serve(&unwritable, &state), &config, &data, &[]).kill();
+    let broker = Broker::serve_as(serve(&unwritable, &state), &config, &data, &[]);
+    // A node listens before it has bootstrapped its cluster.
+    eventually(|| state.join("laneway/record").exists().then_some(()));
+    broker.kill();
     fs::remove_dir_all(&data).unwrap();
     assert_fails(
         refusal(&unwritable, &state),
