@@ -65,8 +65,8 @@ pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
     );
     // The node listens before it has bootstrapped its cluster.
     node.wait_until("the bootstrap's record in the second state directory", |_| {
-        let mut files = fs::read_dir(root.join("var/lib/laneway-state/laneway")).ok()?;
-        files.next()?.ok()
+        let files = fs::read_dir(root.join("var/lib/laneway-state/laneway")).ok()?;
+        (files.count() == 1).then_some(())
     })?;
     for line in values("ExecReload") {
         output(command(line).env("MAINPID", node.id().to_string()))?;
