@@ -27,4 +27,5 @@ def bulk(count: int, ms: int) -> None:
 
 
 def call() -> None:
-    run(run(task.send(0)).result())
+    # A baseline before 0.10 lacks it.
+    run(task.send_and_wait(0) if hasattr(task, "send_and_wait") else run(task.send(0)).result())

@@ -11,4 +11,5 @@ export const send = (ms) => task.send({ ms });
 /** @type {(count: number, ms: number) => Promise<unknown>} */
 export const bulk = (count, ms) => Promise.all(Array.from({ length: count }, () => send(ms)));
 
-export const call = async () => (await send(0)).result();
+// A baseline before 0.10 lacks `sendAndWait`.
+export const call = async () => (task.sendAndWait ? task.sendAndWait({ ms: 0 }) : (await send(0)).result());

@@ -22,4 +22,8 @@ def bulk(count: int, ms: int) -> None:
 
 
 def call() -> None:
-    send(0).result()
+    # A baseline before 0.10 lacks it.
+    if hasattr(task, "send_and_wait"):
+        task.send_and_wait(0)
+    else:
+        send(0).result()

@@ -51,3 +51,19 @@ async def with_memos(job: laneway.Job, other: laneway.AsyncJob) -> list[int]:
 
     job.memo("wrong", count, 1).close()  # type: ignore[arg-type]
     return [job.memo("a", len, ""), await job.memo("b", count, ""), await other.memo("c", count, text="")]
+
+
+async def with_awaited_jobs(
+    client: laneway.Client, other: laneway.AsyncClient
+) -> tuple[list[int], list[int]]:
+    @client.message_queue("q").job
+    def count(job: laneway.Job, text: str) -> int:
+        return len(text)
+
+    @other.message_queue("q").job
+    async def measure(job: laneway.AsyncJob, text: str) -> int:
+        return len(text)
+
+    count.send_and_wait(1)  # type: ignore[arg-type]
+    (await measure.send_and_wait("")).upper()  # type: ignore[attr-defined]
+    return [count.options(wait_timeout=5).send_and_wait(text="")], [await measure.send_and_wait("")]

@@ -14,6 +14,7 @@ import { JobDefinition, type JobOptions } from './job/definition.js';
 import { JobHandle } from './job/handles.js';
 import { JobQueue, isForbidden } from './job/queue.js';
 import { DECLARE_OPTIONS, type DeclareOptions, JobSender, type Send, type StandardSchema } from './job/sender.js';
+import { waitingSend } from './job/waiting-send.js';
 import { createJobWorker } from './job/worker.js';
 import { type Due, type Limits, encodeDue, encodeLimits, warnOfPacing } from './jobs.js';
 import { RawJson, toJson } from './json.js';
@@ -34,6 +35,8 @@ import { WANT_HINTS } from './worker/source.js';
 
 /** The declared attempts and backoff of the job whose arguments are being sent. */
 const declaredRetries = new WeakMap<RawJson, Retries>();
+/** The arguments of the jobs whose sends may also wait for their results. */
+const awaited = new WeakSet<RawJson>();
 
 export type { MessageSendOptions };
 
@@ -122,7 +125,9 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     const outbound = { queue: this.name, body: message.body, attributes: options.attributes };
     const sent = await aroundSend(this.context, outbound, (attributes) => {
       if (this.context.middleware.length > 0) message.attributes = withTraceparent(attributes);
-      return this.#producer.send({ json: toJson(message), lane, repeatable });
+      const isAwaited = data instanceof RawJson && awaited.has(data);
+      const storeAndWait = isAwaited ? waitingSend(this.transport, this.name, message) : undefined;
+      return this.#producer.send({ json: toJson(message), lane, repeatable, storeAndWait });
     });
     if (testMode.standIn) await testMode.standIn.runBatchHandlers(sent.id);
     return sent;
@@ -360,7 +365,8 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /** It goes through `send`, which an application's test may have replaced. */
-  readonly #sendJob: Send = (json, options, declared) => {
+  readonly #sendJob: Send = (json, options, declared, mayWait) => {
+    if (mayWait) awaited.add(json);
     if (declared.maxAttempts ?? declared.backoff) declaredRetries.set(json, declared);
     return this.send(json, options);
   };

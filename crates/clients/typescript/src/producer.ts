@@ -9,6 +9,7 @@ import type { Router } from './routing.js';
 import type { Reservation, SendBuffer } from './send-buffer.js';
 import type { Sticky } from './sticky.js';
 import type { Transport } from './transport.js';
+import type { Job } from './wire.js';
 
 /** First attempts in flight to one node. Sends that find no room form the next request. */
 const REQUESTS_PER_NODE_MAX = 4;
@@ -18,6 +19,13 @@ const LIGHT_MESSAGES = 32;
 /** All requests in flight, including those that are being retried. */
 const REQUESTS_MAX = 64;
 const REQUEST_BYTES_MAX = 4 << 20;
+/** Each has a request to itself. Further ones share requests, like any send. */
+const WAITING_SENDS_MAX = 8;
+/**
+ * Until a send's response, the job's id is unknown and `close` must wait. So a longer wait is left to polls.
+ * @internal
+ */
+export const SEND_WAIT_MS = 1_000;
 
 /** A message that is durable. */
 export interface Sent {
@@ -29,6 +37,14 @@ export interface Sent {
   readonly jobId?: string;
 }
 
+/**
+ * A job whose send may have waited for it. `status` is its record, if the broker could read that.
+ * @internal
+ */
+export interface AwaitedSend extends Sent {
+  readonly status?: Job | undefined;
+}
+
 export interface Outgoing {
   /** The message's item in the request, as JSON text. */
   readonly json: string;
@@ -38,6 +54,8 @@ export interface Outgoing {
   readonly repeatable: boolean;
   /** A header of the request, so only messages that have the same one can share a request. */
   readonly traceparent?: string | undefined;
+  /** A first attempt that also waits for the job's end. It stores what `store` would, so any retry is plain. */
+  readonly storeAndWait?: ((requestId: string, node: number) => Promise<Sent>) | undefined;
 }
 
 /** The route that stores messages of one kind. */
@@ -52,6 +70,7 @@ export interface Sink {
 
 interface Pending extends Outgoing, Reservation {
   deadline: number;
+  storeAndWait: Outgoing['storeAndWait'];
   finish: ((result: Sent | Error) => void) | undefined;
 }
 
@@ -80,6 +99,7 @@ export class Producer {
   readonly #lanes = new Map<string, Lane>();
   readonly #destinations = new Map<number | undefined, Destination>();
   #requests = 0;
+  #waitingSends = 0;
   #scheduled = false;
 
   constructor(transport: Transport, buffer: SendBuffer, router: Router | undefined, sink: Sink) {
@@ -98,6 +118,7 @@ export class Producer {
         lane: message.lane,
         repeatable: message.repeatable,
         traceparent: message.traceparent,
+        storeAndWait: message.storeAndWait,
         bytes: Buffer.byteLength(message.json),
         deadline: Infinity,
         admit: () => this.#enqueue(pending),
@@ -114,12 +135,24 @@ export class Producer {
 
   #enqueue(message: Pending): void {
     message.deadline = performance.now() + this.#transport.deliveryTimeoutMs;
+    // The wait would hold up the later sends of a lane.
+    if (message.storeAndWait && message.lane === undefined && this.#waitingSends < WAITING_SENDS_MAX)
+      return void this.#sendWaiting(message);
+    message.storeAndWait = undefined;
     const known = message.lane === undefined ? undefined : this.#lanes.get(message.lane);
     const lane = known ?? { name: message.lane, waiting: new Fifo<Pending>() };
     lane.waiting.push(message);
     if (known) return;
     if (lane.name !== undefined) this.#lanes.set(lane.name, lane);
     this.#makeReady(lane);
+  }
+
+  /** It takes no place from the requests of other sends. */
+  async #sendWaiting(message: Pending): Promise<void> {
+    message.deadline += SEND_WAIT_MS;
+    this.#waitingSends++;
+    await this.#deliver([message], undefined, () => {});
+    this.#waitingSends--;
   }
 
   #makeReady(lane: Lane): void {
@@ -195,6 +228,17 @@ export class Producer {
   }
 
   async #store(messages: Pending[], id: string, node: number, isRepeat: boolean): Promise<(Sent | LanewayError)[]> {
+    const [first] = messages;
+    if (first?.storeAndWait) {
+      const { storeAndWait } = first;
+      first.storeAndWait = undefined;
+      try {
+        return [await storeAndWait(id, node)];
+      } catch (error) {
+        // A rejected job is left to a plain attempt, whose errors are those of any send.
+        if (error instanceof UnavailableError) throw error;
+      }
+    }
     try {
       return await this.#sink.store(messages, id, node);
     } catch (error) {

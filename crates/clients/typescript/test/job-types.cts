@@ -60,6 +60,9 @@ export async function results(client: Client, queue: MessageQueue): Promise<void
   client.workflow().step(handle.id, [stamp.call()]);
   stamp satisfies JobDefinition<void, { at: Date; price: Money }>;
   stamp satisfies JobDefinition<void, AsJson<{ at: Date; price: Money }>>;
+  (await stamp.sendAndWait(undefined, { priority: 5, timeoutMs: 1_000 })).price.cents satisfies number;
+  // @ts-expect-error It takes the job's arguments.
+  await stamp.sendAndWait({ at: 1 });
   const result = await stamp.run();
   result.at = new Date(result.at);
   // @ts-expect-error The other fields keep their types.

@@ -21,6 +21,9 @@ class LanewayError(Exception):
     status, if the whole request failed with one. `retryable` says that a retry is safe and may succeed.
     """
 
+    job_id: str | None = None
+    """Set if `send_and_wait` failed after it had stored the job. Wait for that job instead of sending it."""
+
     # Its node is down and another is up, so the first retry needs no backoff.
     _fails_over = False
     # The client gave up a late attempt behind its only address, which needs no backoff.
@@ -84,6 +87,12 @@ class JobError(LanewayError):
     """Why it failed: `deadLettered`, `expired`, `purged` or `queueDeleted`."""
     error: str | None
     """The error of its last failed attempt."""
+
+
+class JobTimeoutError(TimeoutError):
+    """The wait for a job has timed out. The job goes on, and `client.job(job_id)` can wait again."""
+
+    job_id: str
 
 
 class SendManyError(LanewayError):

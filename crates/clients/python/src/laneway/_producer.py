@@ -2,6 +2,9 @@
 
 A lane is in at most one request at a time, retries included, so its order survives any failover. A retry
 repeats the same bytes under the same request id, which the broker recognizes.
+
+A job whose sender awaits its result can make its first attempt at the route that also waits for its end. The
+broker makes the same message of it there, so every later attempt is that of an ordinary send.
 """
 
 from __future__ import annotations
@@ -11,9 +14,9 @@ import contextvars
 import threading
 from abc import ABC, abstractmethod
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -28,6 +31,7 @@ from ._transport.routing import Router
 from ._transport.sticky import Sticky, send_headers
 
 if TYPE_CHECKING:
+    from . import _views as views
     from . import _wire as wire
 
 BUFFER_MESSAGES_MAX = 10_000
@@ -49,7 +53,19 @@ _DIRECT_BYTES_MAX = 64 << 10
 # The loop waits no longer for a caller's own attempt: a signal handler there may be waiting for the loop.
 _DIRECT_SECONDS_MAX = 1.0
 
+# Until a send's response, the job's id is unknown and `close` must wait. So a longer wait is left to polls.
+SEND_WAIT_SECONDS = 1
+# Each has a request to itself. Further ones share requests, like any send.
+_WAITING_SENDS_MAX = 8
+
 _Results = Sequence[Sent | LanewayError]
+
+
+@dataclass(frozen=True, slots=True)
+class Awaited(Sent):
+    """A job whose send has also waited for it. `status` is its record, if the broker could read that."""
+
+    status: views.Job | None = None
 
 
 class Buffer:
@@ -113,6 +129,8 @@ class _Request:
     id: str = ""
     direct: _Direct | None = None
     may_create_queue: bool = True
+    # The body of a first attempt that also waits for its job.
+    waiting: bytes | None = None
 
 
 @dataclass
@@ -171,17 +189,28 @@ class Producer(ABC):
         self._lanes: dict[str | None, deque[_Send]] = {}
         self._destinations: defaultdict[Node | None, _Destination] = defaultdict(_Destination)
         self._tasks: set[asyncio.Task[None]] = set()
+        # Requests that wait for their jobs must not use up the first attempts of other sends.
+        self._waiting = _Destination()
         self._is_flush_scheduled = False
         self._direct: _Direct | None = None
         # A direct send begins only while there is no other, and later ones of its lane queue up behind it.
         self._lock = threading.RLock()
 
-    async def submit(self, item: bytes, lane: str | None, traceparent: str | None) -> asyncio.Future[Sent]:
+    async def submit(
+        self, item: bytes, lane: str | None, traceparent: str | None, waiting: bytes | None = None
+    ) -> asyncio.Future[Sent]:
+        """`waiting` is the item as a request that also waits for its job. The result may be `Awaited`."""
         self._transport.check_usable()
         await self._buffer.reserve(len(item))
         deadline = monotonic() + self._transport.settings.delivery_timeout
         future: asyncio.Future[Sent] = asyncio.get_running_loop().create_future()
         send = _Send(item, lane, traceparent, deadline, future)
+        if waiting and self._may_wait(item, lane) and self._waiting.requests < _WAITING_SENDS_MAX:
+            send.deadline += SEND_WAIT_SECONDS
+            request = self._request([send])
+            request.waiting = waiting
+            contextvars.Context().run(self._start, None, request)
+            return future
         with self._lock:
             if lane is not None and self._direct and self._direct.lane == lane:
                 self.adopt()
@@ -192,7 +221,13 @@ class Producer(ABC):
                 self._make_ready(lane)
         return future
 
-    def send_here(self, item: bytes, lane: str | None, traceparent: str | None) -> Sent | None:
+    def _may_wait(self, item: bytes, lane: str | None) -> bool:
+        # The wait would hold up the later sends of a lane, and a test runs the job only after its send.
+        return lane is None and len(item) <= _DIRECT_BYTES_MAX and not self._transport.stand_in
+
+    def send_here(
+        self, item: bytes, lane: str | None, traceparent: str | None, waiting: bytes | None = None
+    ) -> Sent | None:
         """Blocks the caller's thread. `None` if it must `submit` instead, as when it can share a request."""
         transport = self._transport
         if self._is_busy or len(item) > _DIRECT_BYTES_MAX or (lane is not None and self.router.is_due):
@@ -209,8 +244,16 @@ class Producer(ABC):
                 if self._is_busy:
                     return None
                 self._direct = direct
-            response = transport.request_here(*self._encode(item, direct.request_id, traceparent), node=node)
-            outcome = None if response is None else self._decode(node, response)
+            if waiting and self._may_wait(item, lane):
+                direct.deadline += SEND_WAIT_SECONDS
+                path, headers = self._waiting_target(direct.request_id)
+                with _unless_rejected():
+                    response = transport.request_here(path, waiting, headers, SEND_WAIT_SECONDS, node=node)
+                outcome = None if response is None else _decode_awaited(response)
+            else:
+                path, body, headers = self._encode(item, direct.request_id, traceparent)
+                response = transport.request_here(path, body, headers, node=node)
+                outcome = None if response is None else self._decode(node, response)
             if outcome and isinstance(sent := outcome[0], Sent):
                 with self._lock:
                     if self._direct is direct:
@@ -259,6 +302,9 @@ class Producer(ABC):
     def _decode(self, node: Node, response: Any) -> _Results:
         """A result for each item."""
 
+    def _waiting_target(self, id: str) -> tuple[str, dict[str, str]]:
+        return f"/v1/queues/{escape(self._queue)}/jobs", {"Idempotency-Key": id}
+
     async def _post(self, node: Node, request: _Request) -> _Results:
         direct, request.direct = request.direct, None
         if direct:
@@ -269,9 +315,17 @@ class Producer(ABC):
                 raise outcome
             elif outcome:
                 return outcome
+        seconds = self._transport.settings.attempt_timeout
+        waiting, request.waiting = request.waiting, None
+        if waiting:
+            (path, headers), wait = self._waiting_target(request.id), SEND_WAIT_SECONDS
+            with _unless_rejected():
+                response = await self._transport.request(
+                    "POST", path, waiting, node=node, headers=headers, seconds=seconds + wait, wait=wait
+                )
+                return _decode_awaited(response)
         items = b",".join([send.item for send in request.sends])
         path, body, headers = self._encode(items, request.id, request.sends[0].traceparent)
-        seconds = self._transport.settings.attempt_timeout
         response = await self._transport.request(
             "POST", path, body, node=node, headers=headers, seconds=seconds
         )
@@ -297,7 +351,7 @@ class Producer(ABC):
                 self._start(node, self._request(self._take(destination.ready)))
 
     def _start(self, node: Node | None, request: _Request) -> None:
-        destination = self._destinations[node]
+        destination = self._waiting if request.waiting else self._destinations[node]
         destination.first_attempts += 1
         destination.messages += len(request.sends)
         destination.requests += 1
@@ -445,6 +499,20 @@ class Producer(ABC):
             send.future.set_exception(_errors.outcome_unknown(what, result))
         else:
             send.future.set_exception(result)
+
+
+@contextmanager
+def _unless_rejected() -> Iterator[None]:
+    """Leaves a rejected job to an ordinary attempt, whose errors are those of any send."""
+    try:
+        yield
+    except LanewayError as error:
+        if _errors.is_worth_retrying(error):
+            raise
+
+
+def _decode_awaited(response: Any) -> _Results:
+    return [Awaited(response["id"], response["duplicate"], response["id"], response.get("job"))]
 
 
 class LaneProducer(Producer):

@@ -351,12 +351,12 @@ class Client:
         backend = self._backends.get(os.getpid())
         return backend[1] if backend else None
 
-    def _send(self, kind: type[Producer], queue: str, encoded: Encoded) -> Sent:
+    def _send(self, kind: type[Producer], queue: str, encoded: Encoded, waiting: bytes | None = None) -> Sent:
         async def send(client: AsyncClient) -> Sent:
-            return await (await client._producer(kind, queue).submit(*encoded))
+            return await (await client._producer(kind, queue).submit(*encoded, waiting))
 
         producer = running._producers.get((kind, queue)) if (running := self._running()) else None
-        return (producer.send_here(*encoded) if producer else None) or self._run(send)
+        return (producer.send_here(*encoded, waiting) if producer else None) or self._run(send)
 
     def _submit(
         self, queue: str, call: Callable[[AsyncClient], Awaitable[asyncio.Future[Sent]]]

@@ -67,11 +67,7 @@ export class JobHandle<R = unknown> {
 
   /** Waits for the job's end, and throws `JobError` unless it succeeded. A handler that returned nothing gives null. */
   async result(options: WaitOptions = {}): Promise<R> {
-    const { state, result, reason, error } = await this.#wait(options);
-    if (state === 'succeeded') return result as R;
-    const text = `job ${this.id} ${state === 'failed' ? `failed (${reason})` : `was ${state}`}${error ? `: ${error}` : ''}`;
-    const details = { jobId: this.id, state, reason: reason ?? undefined, error: error ?? undefined };
-    throw Object.assign(new JobError(text, { code: `job_${state}` }), details);
+    return resultOf(this.id, await this.#wait(options)) as R;
   }
 
   /**
@@ -189,21 +185,35 @@ export async function* listJobs(transport: Transport, filter: JobFilter): AsyncG
   } while (cursor);
 }
 
+/** @internal */
+export function resultOf(jobId: string, { state, result, reason, error }: wire.Job): unknown {
+  if (state === 'succeeded') return result;
+  const text = `job ${jobId} ${state === 'failed' ? `failed (${reason})` : `was ${state}`}${error ? `: ${error}` : ''}`;
+  const details = { jobId, state, reason: reason ?? undefined, error: error ?? undefined };
+  throw Object.assign(new JobError(text, { code: `job_${state}` }), details);
+}
+
+/** @internal */
+export function checkWait(options: { timeoutMs?: number | undefined }): void {
+  checkOptions('a wait', options, ['timeoutMs']);
+  if (options.timeoutMs !== undefined) checkInteger('timeoutMs', options.timeoutMs, 0, Number.MAX_SAFE_INTEGER);
+}
+
 function cutName(name: string): string {
   return name.slice(0, new TextEncoder().encodeInto(name, new Uint8Array(NAME_BYTES_MAX)).read);
 }
 
-async function poll<R extends 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(
+/** @internal */
+export async function poll<R extends 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(
   transport: Transport,
   route: R,
   id: string,
-  options: WaitOptions,
+  options: { timeoutMs?: number | undefined },
+  startedAt?: number,
 ): Promise<wire.Routes[R]['response']> {
-  checkOptions('a wait', options, ['timeoutMs']);
-  const { timeoutMs } = options;
-  if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 0, Number.MAX_SAFE_INTEGER);
+  checkWait(options);
   if (testMode.standIn) await testMode.standIn.finish(id);
-  return Statuses.of(transport).wait(route, id, timeoutMs);
+  return Statuses.of(transport).wait(route, id, options.timeoutMs, startedAt);
 }
 
 async function unlessEnded(cancel: Promise<unknown>): Promise<boolean> {

@@ -4,15 +4,17 @@ import type { Codec } from '../codec.js';
 import { InvalidRequestError, LanewayError, checkName, checkOptions, invalid } from '../errors.js';
 import { fromJson } from '../from-json.js';
 import { RawJson, toJson } from '../json.js';
-import type { Sent } from '../producer.js';
+import { type AwaitedSend, SEND_WAIT_MS } from '../producer.js';
 import { toSeconds } from '../queue.js';
 import { type Retries, type RetryOptions, encodeRetries } from '../retries.js';
 import type { MessageSendOptions } from '../send-options.js';
 import { testMode } from '../testing/switches.js';
+import type { Job } from '../wire.js';
 import { JobCall, type JobCallOptions } from './call.js';
-import { JobHandle } from './handles.js';
+import { JobHandle, type WaitOptions, checkWait, poll, resultOf } from './handles.js';
 import { type Issue, describeIssues } from './issues.js';
 import { type JobQueue, KEEP_MS, withQueues } from './queue.js';
+import { hasEnded } from './statuses.js';
 
 /** @internal */
 export const DECLARE_OPTIONS = ['schema', 'maxAttempts', 'backoff'] as const;
@@ -33,7 +35,12 @@ export interface DeclareOptions<Args = unknown> extends RetryOptions {
 }
 
 /** @internal */
-export type Send = (json: RawJson, options: MessageSendOptions, declared: Retries) => Promise<Sent>;
+export type Send = (
+  json: RawJson,
+  options: MessageSendOptions,
+  declared: Retries,
+  mayWait: boolean,
+) => Promise<AwaitedSend>;
 
 /** What a queue's `declare` returns. `Args` is the type of the job's arguments, and `R` that of its result. */
 export class JobSender<Args = unknown, R = unknown> {
@@ -59,7 +66,39 @@ export class JobSender<Args = unknown, R = unknown> {
 
   /** Resolves when the job is durable. `keepMs` is a day by default. */
   async send(args: Args, options: MessageSendOptions = {}): Promise<JobHandle<R>> {
-    if (typeof options !== 'object') throw invalid("a job's send takes its arguments as one value, and then options");
+    checkSendOptions(options);
+    const { jobId, duplicate } = await this.#store(args, options, false);
+    return new JobHandle(this.#queue.context.transport, jobId, duplicate);
+  }
+
+  /**
+   * Like `send` and then `result`, in one request if the job ends within a second. After `timeoutMs` the job
+   * goes on. That error, and any other after the send, has the job's id as `jobId`.
+   *
+   * ```js
+   * const math = client.messageQueue('math');
+   * const add = math.job('add', ({ a, b }) => a + b);
+   * void math.workJobs(); // until the client closes
+   * assert.equal(await add.sendAndWait({ a: 2, b: 3 }, { timeoutMs: 60_000 }), 5);
+   * ```
+   */
+  async sendAndWait(args: Args, options: MessageSendOptions & WaitOptions = {}): Promise<R> {
+    checkSendOptions(options);
+    const { timeoutMs, ...others } = options;
+    checkWait({ timeoutMs });
+    const startedAt = performance.now();
+    const { jobId, status } = await this.#store(args, others, (timeoutMs ?? Infinity) >= SEND_WAIT_MS);
+    const wait = (): Promise<Job> =>
+      poll(this.#queue.context.transport, 'GET /v1/jobs/{id}', jobId, { timeoutMs }, startedAt);
+    try {
+      return resultOf(jobId, status && hasEnded(status) ? status : await wait()) as R;
+    } catch (error) {
+      // Repeating this call would send the job again.
+      throw error instanceof LanewayError ? Object.assign(error, { jobId, retryable: false }) : error;
+    }
+  }
+
+  async #store(args: Args, options: MessageSendOptions, mayWait: boolean): Promise<AwaitedSend & { jobId: string }> {
     const json = new RawJson(this.encodeArgs(args));
     // Without an await, jobs of one group keep the order of the calls.
     const validating = this.#validate(json.text);
@@ -67,11 +106,12 @@ export class JobSender<Args = unknown, R = unknown> {
     const attributes = namedAttributes(this.name, options.attributes);
     // A spread would make a new shape for each job.
     const full = Object.assign({}, options, { keepMs: options.keepMs ?? KEEP_MS, attributes });
-    const { id, jobId, duplicate } = await withQueues([this.#queue], () => this.#send(json, full, this.#retries));
+    const sent = await withQueues([this.#queue], () => this.#send(json, full, this.#retries, mayWait));
+    const { id, jobId, duplicate, status } = sent;
     if (!jobId)
       throw new LanewayError(`the job is a duplicate of the message ${id}, which has no record`, { code: 'not_a_job' });
     if (testMode.standIn) await testMode.standIn.run([jobId]);
-    return new JobHandle(this.#queue.context.transport, jobId, duplicate);
+    return { id, jobId, duplicate, status };
   }
 
   /** The job as part of a workflow, a transaction or an outbox row. It makes no request. */
@@ -106,6 +146,10 @@ export class JobSender<Args = unknown, R = unknown> {
     const checked = this.#schema?.['~standard'].validate(fromJson(json));
     return checked && ('then' in checked ? checked.then(check) : check(checked));
   }
+}
+
+function checkSendOptions(options: unknown): void {
+  if (typeof options !== 'object') throw invalid("a job's send takes its arguments as one value, and then options");
 }
 
 function namedAttributes(name: string, attributes: Record<string, string> | undefined): Record<string, string> {

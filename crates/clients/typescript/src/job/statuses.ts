@@ -20,6 +20,11 @@ type Status<R extends Route> = Routes[R]['response'];
 
 const instances = new WeakMap<Transport, Statuses>();
 
+/** A workflow that is parked counts too. */
+export function hasEnded({ state }: Status<Route>): boolean {
+  return !['waiting', 'ready', 'running'].includes(state);
+}
+
 export class Statuses {
   readonly #transport: Transport;
   readonly #longPolls = new Semaphore(LONG_POLLS_MAX);
@@ -45,15 +50,20 @@ export class Statuses {
   }
 
   /** Returns the first status in which the job or workflow no longer waits or runs. */
-  async wait<R extends Route>(route: R, id: string, timeoutMs = Infinity): Promise<Status<R>> {
-    const end = performance.now() + timeoutMs;
+  async wait<R extends Route>(
+    route: R,
+    id: string,
+    timeoutMs = Infinity,
+    startedAt = performance.now(),
+  ): Promise<Status<R>> {
+    const end = startedAt + timeoutMs;
     this.#waits++;
     try {
       for (let pauseMs = 0; ; pauseMs = Math.max(0, this.#waits - LONG_POLLS_MAX) * PAUSE_MS_PER_WAIT) {
         const status = (await this.#longPolls.acquire(Math.min(pauseMs, end - performance.now())))
           ? await this.#longPoll(route, id, end).finally(() => this.#longPolls.release())
           : await this.read(route, id, end);
-        if (!['waiting', 'ready', 'running'].includes(status.state)) return status;
+        if (hasEnded(status)) return status;
         if (performance.now() >= end)
           throw new LanewayError(`${id} is still ${status.state} after ${timeoutMs} ms`, {
             code: 'wait_timeout',

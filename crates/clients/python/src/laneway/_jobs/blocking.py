@@ -26,7 +26,7 @@ from . import memos
 from .bulk import Bulk, Calls
 from .calls import JobCall, send_item
 from .functions import BaseJob, Declared, Report, step_jobs
-from .handles import AsyncJobHandle, JobState
+from .handles import AsyncJobHandle, JobState, after_send, result_of, wait_seconds
 
 if TYPE_CHECKING:
     from .. import _views as views
@@ -40,6 +40,8 @@ class JobHandle(Generic[R]):
     """A job that was sent. `client.job(id)` makes one in any process."""
 
     _is_in_outbox = False
+    # Its record, if its send has seen its end.
+    _end: views.Job | None = None
 
     def __init__(
         self,
@@ -59,20 +61,21 @@ class JobHandle(Generic[R]):
 
     def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
+        return result_of(self.id, self._wait(wait_seconds(timeout)), self._convert)
 
-        async def wait(client: Backend) -> Any:
+    def _wait(self, seconds: float, started: float | None = None) -> views.Job:
+        async def wait(client: Backend) -> views.Job:
             handle = self._via(client)
-            left = await handle._wait_for_relay(timeout) if self._is_in_outbox else timeout
-            return handle._result_of(await handle._wait(left, started))
+            left = await handle._wait_for_relay(seconds) if self._is_in_outbox else seconds
+            return await handle._wait(left, started)
 
         run_test_jobs(is_waiting=True)
-        running = None if self._is_in_outbox else self._client._running()
-        started = monotonic() if running else None
-        if running and (job := (handle := self._via(running))._wait_here(timeout)):
-            result = handle._result_of(job)
-        else:
-            result = self._client._run(wait)
-        return self._convert(result) if self._convert else cast(R, result)
+        if not self._is_in_outbox and (running := self._client._running()):
+            left = seconds if started is None else started + seconds - monotonic()
+            started = started or monotonic()
+            if job := self._via(running)._wait_here(left):
+                return job
+        return self._client._run(wait)
 
     def follow(self, after: str | None = None) -> Generator[JobEvent]:
         """Yields the job's events from its beginning, or after the one with this `id`, until its `end`.
@@ -241,6 +244,18 @@ class JobFunction(Declared[P], Generic[P, R]):
         """Returns when the job is durable. Creates the queue if it is missing."""
         return self._send(self.call(*args, **kwargs))
 
+    def send_and_wait(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Like `send` and then `result`, in one request if the job ends within a second.
+
+        After `options(wait_timeout=…)` it raises `JobTimeoutError`, and the job goes on. That error, and any
+        `LanewayError` after the send, has the job's id as `job_id`.
+        """
+        started = monotonic()
+        handle = self._send(self.call(*args, **kwargs), is_awaited=True)
+        with after_send(handle.id):
+            job = handle._end or handle._wait(self._wait_seconds, started)
+        return cast(R, result_of(handle.id, job, self._signature.result))
+
     def send_many(self, calls: Calls, /) -> list[JobHandle[R]]:
         """Sends a job for each dict of arguments or `call`, and returns their handles once all are durable.
 
@@ -271,9 +286,11 @@ class JobFunction(Declared[P], Generic[P, R]):
 
         return cast("JobHandle[R]", _outbox.send(self, call, self._send))
 
-    def _send(self, call: JobCall) -> JobHandle[R]:
+    def _send(self, call: JobCall, is_awaited: bool = False) -> JobHandle[R]:
         def send(attributes: Mapping[str, str] | None) -> JobHandle[R]:
-            return cast("JobHandle[R]", self._handle_of_sent(self._store(call._kept_item(attributes))))
+            item = call._kept_item(attributes)
+            sent = self._store(item, self._waiting_request(item) if is_awaited else None)
+            return cast("JobHandle[R]", self._handle_of_sent(sent))
 
         handle = _middleware.send(
             self._client._middleware, self.queue, call.arguments, call._attributes(), send
@@ -281,14 +298,14 @@ class JobFunction(Declared[P], Generic[P, R]):
         run_test_jobs()
         return handle
 
-    def _store(self, item: dict[str, Any]) -> Sent:
+    def _store(self, item: dict[str, Any], waiting: bytes | None) -> Sent:
         running = None if Transport.stand_in else self._client._running()
         producer = running._producers.get((MessageProducer, self.queue)) if running else None
         if producer and producer.create_queue:
             # The event loop creates a missing queue.
             with suppress(NotFoundError):
-                return self._client._send(MessageProducer, self.queue, encode_message(item))
-        return self._client._run(lambda client: send_item(client, self.queue, item))
+                return self._client._send(MessageProducer, self.queue, encode_message(item), waiting)
+        return self._client._run(lambda client: send_item(client, self.queue, item, waiting))
 
     def _handle_of(self, id: str, is_in_outbox: bool = False) -> JobHandle[R]:
         handle: JobHandle[R] = JobHandle(self._client, id, False, self._signature.result)

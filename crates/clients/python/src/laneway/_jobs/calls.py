@@ -11,6 +11,7 @@ from .. import _json, _tracing
 from .._clients import Backend, Owner
 from .._message import Sent
 from .._pickles import with_default_fields
+from .._producer import SEND_WAIT_SECONDS
 from .._send import MessageSendOptions, encode_message, message_item
 from .arguments import Signature
 from .queues import with_queues
@@ -84,8 +85,15 @@ class JobCall:
         return item
 
 
-async def send_item(client: Backend, queue: str, item: dict[str, Any]) -> Sent:
+def waiting_request(item: Mapping[str, Any]) -> bytes:
+    """The item as a request that also waits for the job's end."""
+    fields = {**item, "attributes": dict(item["attributes"]), "waitTime": SEND_WAIT_SECONDS}
+    fields["name"], arguments = fields["attributes"].pop("job", ""), fields.pop("body")
+    return f'{{"arguments":{arguments},{_json.dumps(fields)[1:]}'.encode()
+
+
+async def send_item(client: Backend, queue: str, item: dict[str, Any], waiting: bytes | None) -> Sent:
     async def request() -> Sent:
-        return await (await client._job_producer(queue).submit(*encode_message(item)))
+        return await (await client._job_producer(queue).submit(*encode_message(item), waiting))
 
     return await with_queues(client._transport, [queue], request)

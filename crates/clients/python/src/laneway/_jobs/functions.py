@@ -8,15 +8,18 @@ import functools
 import inspect
 import json
 import logging
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast, overload
 
 from .. import _durations, _middleware, _retries, _workflows
 from .._clients import Backend, Owner
 from .._errors import DeadLetter, JobCancelled, LanewayError, Postpone, RetryAfter, Sleep
 from .._message import Message, OnTimeout, Sent
+from .._producer import SEND_WAIT_SECONDS
 from .._retries import Backoff
 from .._send import MessageSendOptions, check_names
 from .._transport import Transport, before_call
@@ -25,8 +28,8 @@ from .._worker.outcomes import Failed, UnknownJob, check_handler, check_result
 from . import registry
 from .arguments import Signature, encode_progress
 from .bulk import Bulk, Calls
-from .calls import JobCall, send_item
-from .handles import AsyncJobHandle
+from .calls import JobCall, send_item, waiting_request
+from .handles import AsyncJobHandle, after_send, end_of, result_of, wait_seconds
 from .log import new_line, running_log
 from .memos import MemoryStore, Run
 from .run_store import RunStore
@@ -303,6 +306,7 @@ class Declared(Generic[P]):
     _is_async: bool
     # Without a dead-letter queue, it is cancelled after its last attempt. Others may keep retrying there.
     _always_ends = False
+    _wait_seconds = math.inf
 
     def __init__(
         self,
@@ -372,11 +376,18 @@ class Declared(Generic[P]):
             raise ValueError(f"the queue {self.queue!r} already has a job named {self.name!r}")
         return self
 
-    def options(self, **options: Unpack[MessageSendOptions]) -> Self:
-        """A copy whose `send` and `call` use these options. `keep` defaults to a day."""
+    def options(
+        self, *, wait_timeout: float | timedelta | None = None, **options: Unpack[MessageSendOptions]
+    ) -> Self:
+        """A copy whose sends and calls use these options. `keep` defaults to a day.
+
+        `wait_timeout` is the seconds after which `send_and_wait` gives up. By default there is no limit.
+        """
         check_names(options, MessageSendOptions)
         changed = copy.copy(self)
         changed._options = {**self._options, **options}
+        if wait_timeout is not None:
+            changed._wait_seconds = wait_seconds(wait_timeout)
         return changed
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> JobCall:
@@ -392,8 +403,11 @@ class Declared(Generic[P]):
                 f"the job duplicates the message {sent.id}, which keeps no result", "duplicate"
             )
         handle = self._handle_of(sent.job_id)
-        handle.duplicate = sent.duplicate
+        handle.duplicate, handle._end = sent.duplicate, end_of(sent)
         return handle
+
+    def _waiting_request(self, item: Mapping[str, Any]) -> bytes | None:
+        return waiting_request(item) if self._wait_seconds >= SEND_WAIT_SECONDS else None
 
     def _run_here(self, job: object, /, *args: object, **kwargs: object) -> Any:
         if not self._has_handler:
@@ -456,10 +470,24 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
 
     async def send(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncJobHandle[R]:
         """Returns when the job is durable. Creates the queue if it is missing."""
-        call, client = self.call(*args, **kwargs), self._client
+        return await self._send(self.call(*args, **kwargs))
+
+    async def send_and_wait(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Like `laneway.JobFunction.send_and_wait`."""
+        started = monotonic()
+        handle = await self._send(self.call(*args, **kwargs), is_awaited=True)
+        with after_send(handle.id):
+            job = handle._end or await handle._wait(self._wait_seconds, started)
+        return cast(R, result_of(handle.id, job, self._signature.result))
+
+    async def _send(self, call: JobCall, is_awaited: bool = False) -> AsyncJobHandle[R]:
+        client = self._client
 
         async def send(attributes: Mapping[str, str] | None) -> AsyncJobHandle[R]:
-            sent = await send_item(client, call.queue, call._kept_item(attributes))
+            item = call._kept_item(attributes)
+            sent = await send_item(
+                client, call.queue, item, self._waiting_request(item) if is_awaited else None
+            )
             return cast("AsyncJobHandle[R]", self._handle_of_sent(sent))
 
         handle = await _middleware.send_async(

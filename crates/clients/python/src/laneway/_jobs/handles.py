@@ -6,14 +6,16 @@ import asyncio
 import contextlib
 import itertools
 import math
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from datetime import datetime, timedelta, timezone
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast
 
 from .. import _durations
-from .._errors import JobError, LanewayError, NotFoundError, UnavailableError
+from .._errors import JobError, JobTimeoutError, LanewayError, NotFoundError, UnavailableError
 from .._follow import JobEvent, follow
+from .._message import Sent
+from .._producer import Awaited
 from .._transport import Transport, backoff, escape, new_id
 from .._transport.blocking import BlockingTransport
 
@@ -26,6 +28,7 @@ S = TypeVar("S", "views.Job", "views.Workflow")
 
 JobState = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 
+_UNFINISHED = ("waiting", "ready", "running")
 # The broker keeps this much of a job's name.
 _NAME_BYTES_MAX = 128
 # A larger number is probably a Unix time, and would list every job.
@@ -77,6 +80,23 @@ def path_of(collection: str, id: str) -> str:
     return f"/v1/{collection}/{escape(id)}"
 
 
+def wait_seconds(timeout: float | timedelta | None) -> float:
+    seconds = math.inf if timeout is None else _durations.seconds(timeout)
+    if not seconds >= 0:
+        raise ValueError("timeout must not be negative")
+    return seconds
+
+
+@contextlib.contextmanager
+def after_send(job_id: str) -> Iterator[None]:
+    """Marks the errors of a wait whose caller has no handle, and would repeat the send with the wait."""
+    try:
+        yield
+    except LanewayError as error:
+        error.job_id, error.retryable = job_id, False
+        raise
+
+
 async def _within(seconds: float, request: Awaitable[T]) -> T:
     """Like `asyncio.wait_for`, which before Python 3.12 ignores a cancellation as the request ends."""
     if seconds == math.inf:
@@ -89,6 +109,23 @@ async def _within(seconds: float, request: Awaitable[T]) -> T:
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+
+
+def end_of(sent: Sent) -> views.Job | None:
+    """The job's record, if it has ended while its send waited."""
+    status = sent.status if isinstance(sent, Awaited) else None
+    return status if status and status["state"] not in _UNFINISHED else None
+
+
+def result_of(id: str, job: views.Job, convert: Callable[[Any], T] | None) -> T:
+    if job["state"] != "succeeded":
+        why = "".join(f": {text}" for text in (job["reason"], job["error"]) if text)
+        ended = "failed" if job["state"] == "failed" else f"was {job['state']}"
+        error = JobError(f"the job {id} {ended}{why}", f"job_{job['state']}")
+        error.job_id, error.state = id, job["state"]
+        error.reason, error.error = job["reason"], job["error"]
+        raise error
+    return convert(job["result"]) if convert else cast(T, job["result"])
 
 
 class Handle(Generic[S]):
@@ -118,9 +155,7 @@ class Handle(Generic[S]):
         return True
 
     async def _wait(self, timeout: float | timedelta | None, started: float | None = None) -> S:
-        seconds = math.inf if timeout is None else _durations.seconds(timeout)
-        if not seconds >= 0:
-            raise ValueError("timeout must not be negative")
+        seconds = wait_seconds(timeout)
         await self._transport.run_test_jobs(is_waiting=True)
         deadline = (started or monotonic()) + seconds
         # A timeout that is shorter than a request must still find what has already ended.
@@ -143,11 +178,14 @@ class Handle(Generic[S]):
                 status = await _within(self._transport.settings.timeout, self.status())
                 if status["state"] not in self._unfinished:
                     return status
-        raise TimeoutError(f"the {self._collection[:-1]} {self.id} has not ended after {seconds:g} s")
+        raise self._timed_out(f"has not ended after {seconds:g} s")
 
-    def _wait_here(self, timeout: float | timedelta | None) -> S | None:
+    def _timed_out(self, what: str) -> TimeoutError:
+        return TimeoutError(f"the {self._collection[:-1]} {self.id} {what}")
+
+    def _wait_here(self, seconds: float) -> S | None:
         """The first long poll, in the caller's thread. `None` if `_wait` must go on."""
-        transport, seconds = self._transport, math.inf if timeout is None else _durations.seconds(timeout)
+        transport = self._transport
         if not isinstance(transport, BlockingTransport) or not seconds >= 1:
             return None
         wait, status = math.ceil(min(seconds, _WAIT_SECONDS_MAX)), None
@@ -179,9 +217,11 @@ class Handle(Generic[S]):
 class AsyncJobHandle(Handle["views.Job"], Generic[R]):
     """A job that was sent. `client.job(id)` makes one in any process."""
 
-    _collection, _unfinished = "jobs", ("waiting", "ready", "running")
+    _collection, _unfinished = "jobs", _UNFINISHED
     # The relay may not have sent it yet.
     _is_in_outbox = False
+    # Its record, if its send has seen its end.
+    _end: views.Job | None = None
 
     def __init__(
         self,
@@ -196,7 +236,7 @@ class AsyncJobHandle(Handle["views.Job"], Generic[R]):
     async def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
         job = await self._wait(await self._wait_for_relay(timeout) if self._is_in_outbox else timeout)
-        return self._result_of(job)
+        return result_of(self.id, job, self._convert)
 
     async def follow(self, after: str | None = None) -> AsyncGenerator[JobEvent]:
         """Like `laneway.JobHandle.follow`."""
@@ -213,15 +253,10 @@ class AsyncJobHandle(Handle["views.Job"], Generic[R]):
             async for batch in batches:
                 yield batch
 
-    def _result_of(self, job: views.Job) -> R:
-        if job["state"] != "succeeded":
-            why = "".join(f": {text}" for text in (job["reason"], job["error"]) if text)
-            ended = "failed" if job["state"] == "failed" else f"was {job['state']}"
-            error = JobError(f"the job {self.id} {ended}{why}", f"job_{job['state']}")
-            error.job_id, error.state = self.id, job["state"]
-            error.reason, error.error = job["reason"], job["error"]
-            raise error
-        return self._convert(job["result"]) if self._convert else cast(R, job["result"])
+    def _timed_out(self, what: str) -> TimeoutError:
+        error = JobTimeoutError(f"the job {self.id} {what}")
+        error.job_id = self.id
+        return error
 
     async def wake(self, signal: object = None) -> None:
         """Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.signal`.
@@ -241,9 +276,7 @@ class AsyncJobHandle(Handle["views.Job"], Generic[R]):
                 break
             except NotFoundError:
                 if monotonic() - started >= seconds:
-                    raise TimeoutError(
-                        f"the job {self.id} has not left the outbox after {seconds:g} s"
-                    ) from None
+                    raise self._timed_out(f"has not left the outbox after {seconds:g} s") from None
                 if (
                     monotonic() - started >= self._transport.settings.delivery_timeout
                     or self._transport.stand_in
