@@ -27,7 +27,7 @@ async fn time(task: &NamedJob<u64, usize>, name: &str, arguments: &[u64]) -> Res
             try_join_all((0..*count).map(|_| task.send(ms))).await?;
         }
         ("call", []) => {
-            task.send(&0).await?.result().await?;
+            task.send_and_wait(&0, Duration::MAX).await?;
         }
         _ => return Err(format!("unknown step {name}").into()),
     }

@@ -5,6 +5,7 @@ mod dispatch;
 mod message;
 mod routes;
 mod sticky;
+mod waiting;
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -22,6 +23,7 @@ use crate::{LanewayError, Queue};
 use batch::Item;
 pub use message::{NewMessage, OutboxRow};
 pub(crate) use message::{SendMessage, exponential_backoff};
+pub(crate) use waiting::SEND_WAIT;
 
 /// The least that a message counts in the buffer, which thereby also limits the number of messages.
 const MESSAGE_BYTES_MIN: usize = 1024;
@@ -52,7 +54,8 @@ impl Default for ProducerOptions {
 pub struct Sent {
     /// The message's id.
     pub id: String,
-    /// Its offset in the lane, or its sequence number in a message queue.
+    /// Its offset in the lane, or its sequence number in a message queue. It is 0 for a middleware around a
+    /// [`send_and_wait`](crate::NamedJob::send_and_wait) whose request has waited, as that reports none.
     pub offset: u64,
     /// The broker already had a message with this dedup id, content or unique key, and `id` is that one's.
     pub duplicate: bool,
@@ -71,6 +74,7 @@ pub struct Producer {
     options: ProducerOptions,
     buffer: Arc<Semaphore>,
     items: mpsc::UnboundedSender<Item>,
+    waiting_sends: Arc<Semaphore>,
 }
 
 impl Queue {
@@ -90,6 +94,7 @@ impl Queue {
             buffer: Arc::new(Semaphore::new(options.buffer_bytes as usize)),
             options,
             items,
+            waiting_sends: Arc::new(Semaphore::new(waiting::WAITING_SENDS_MAX)),
         }
     }
 }
@@ -154,7 +159,14 @@ impl Producer {
     }
 
     /// Like [`Self::enqueue`], without the middleware.
-    pub(crate) async fn buffer(&self, mut message: NewMessage) -> Result<PendingSend, LanewayError> {
+    pub(crate) async fn buffer(&self, message: NewMessage) -> Result<PendingSend, LanewayError> {
+        let (item, pending) = self.admit(message).await?;
+        self.items.send(item).map_err(|_| closed())?;
+        Ok(pending)
+    }
+
+    /// Waits until the buffer has room for the message.
+    async fn admit(&self, mut message: NewMessage) -> Result<(Item, PendingSend), LanewayError> {
         if self.queue.kind == Kind::Lane {
             message.check_for_lane()?;
             // The broker reads all three as one lane, so they must share one order.
@@ -172,8 +184,7 @@ impl Producer {
             message,
             reply,
         };
-        self.items.send(item).map_err(|_| closed())?;
-        Ok(PendingSend(result))
+        Ok((item, PendingSend(result)))
     }
 
     /// Waits until every buffered message is stored or has failed. Call it before the program exits.

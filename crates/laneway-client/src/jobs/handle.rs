@@ -38,6 +38,15 @@ pub enum JobError {
     /// The record could not be read, or its result has another type.
     #[error(transparent)]
     Request(#[from] LanewayError),
+    /// [`NamedJob::send_and_wait`](crate::NamedJob::send_and_wait) has stored the job, and its wait has timed
+    /// out or failed. The job goes on, so wait for it with [`Cluster::job`] instead of sending it again.
+    #[error("job {id} is stored, but its end is unknown: {source}")]
+    Unfinished {
+        /// The job's id.
+        id: String,
+        /// Its code is `wait_timeout` after the timeout.
+        source: LanewayError,
+    },
 }
 
 /// A workflow that was started.
@@ -107,6 +116,11 @@ impl<R> JobHandle<R> {
     where
         R: DeserializeOwned,
     {
+        outcome_of(self.end().await?)
+    }
+
+    /// Waits for the record of the job's end.
+    pub(super) async fn end(&self) -> Result<Job, LanewayError> {
         let has_ended = |job: &Job| job.state.has_ended();
         let read = |wait: Duration| async move {
             match self.read(wait).await {
@@ -118,11 +132,7 @@ impl<R> JobHandle<R> {
                 result => result,
             }
         };
-        let job = self.cluster.waits().until(has_ended, read).await?;
-        match job.state {
-            JobState::Succeeded => Ok(result_of(&job)?),
-            _ => Err(JobError::Unsuccessful(Box::new(job))),
-        }
+        self.cluster.waits().until(has_ended, read).await
     }
 
     /// Cancels the job, or returns false if it has succeeded. A running handler stops at its next renewal or
@@ -218,6 +228,13 @@ impl WorkflowHandle {
     async fn read(&self, wait: Duration) -> Result<Workflow, LanewayError> {
         let read = |client: Client, wait| async move { client.workflow(&self.id, wait).await };
         self.cluster.long_poll(wait, Some(RETRY_TIMEOUT), read).await
+    }
+}
+
+pub(super) fn outcome_of<T: DeserializeOwned>(job: Job) -> Result<T, JobError> {
+    match job.state {
+        JobState::Succeeded => Ok(result_of(&job)?),
+        _ => Err(JobError::Unsuccessful(Box::new(job))),
     }
 }
 

@@ -6,18 +6,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use laneway_wire::schedules::ScheduleMessage;
-use laneway_wire::workflows::WorkflowJob;
+use laneway_wire::workflows::{Job, WorkflowJob};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 
 use super::error_rules::ErrorRules;
-use super::handle::JobHandle;
+use super::handle::{JobError, JobHandle, outcome_of};
 use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::failover::random_uuid;
 use crate::handle::{Kind, whole_seconds};
-use crate::producer::exponential_backoff;
+use crate::producer::{SEND_WAIT, exponential_backoff};
 use crate::{Cluster, LanewayError, NewMessage, Producer, Queue};
 
 pub(crate) const NAME_ATTRIBUTE: &str = "job";
@@ -138,13 +140,79 @@ impl<A: Serialize, R> NamedJob<A, R> {
         arguments: &A,
         options: impl FnOnce(NewMessage) -> NewMessage,
     ) -> Result<JobHandle<R>, LanewayError> {
-        let message = options(self.message(arguments)?);
+        let (handle, _) = self.store(options(self.message(arguments)?), false).await?;
+        Ok(handle)
+    }
+
+    /// Like [`Self::send`] and then [`JobHandle::result`], in one request if the job ends within a second.
+    ///
+    /// After `limit` it fails with [`JobError::Unfinished`], which has the id of the job that goes on. The
+    /// limit does not cut the send short, and `Duration::MAX` stands for none.
+    ///
+    /// ```
+    /// # use laneway_client::*;
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let Ok(url) = std::env::var("DOC_EXAMPLES_URL") else { return Ok(()) };
+    /// # let cluster = Cluster::new([Client::new(&url)?])?;
+    /// let sums = cluster.message_queue("sums");
+    /// let add = sums.job::<[u32; 2], u32>("add");
+    /// let worker = sums.worker().job(&add, |_job, [a, b]| async move { Ok(a + b) });
+    /// let sum = add.send_and_wait(&[2, 3], Duration::from_secs(60));
+    /// worker.run(async { assert_eq!(sum.await.ok(), Some(5)) }).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn send_and_wait(&self, arguments: &A, limit: Duration) -> Result<R, JobError>
+    where
+        R: DeserializeOwned,
+    {
+        self.send_and_wait_with(arguments, limit, |message| message).await
+    }
+
+    /// Like [`Self::send_and_wait`], with the options of [`Self::send_with`].
+    pub async fn send_and_wait_with(
+        &self,
+        arguments: &A,
+        limit: Duration,
+        options: impl FnOnce(NewMessage) -> NewMessage,
+    ) -> Result<R, JobError>
+    where
+        R: DeserializeOwned,
+    {
+        let (started, message) = (Instant::now(), options(self.message(arguments)?));
+        let (handle, record) = self.store(message, limit >= SEND_WAIT).await?;
+        if let Some(job) = record.filter(|job| job.state.has_ended()) {
+            return outcome_of(job);
+        }
+        let timed_out = |_| Err(LanewayError::new("wait_timeout", format!("waited {limit:?}")));
+        let end = timeout(limit.saturating_sub(started.elapsed()), handle.end()).await;
+        outcome_of(end.unwrap_or_else(timed_out).map_err(|source| {
+            let id = handle.id().to_owned();
+            JobError::Unfinished { id, source }
+        })?)
+    }
+
+    /// Also returns the job's record, if the send `may_wait` and has read that.
+    async fn store(
+        &self,
+        message: NewMessage,
+        may_wait: bool,
+    ) -> Result<(JobHandle<R>, Option<Job>), LanewayError> {
+        let (keep_record, mut record) = oneshot::channel();
         let producer = self.producer.get_or_init(|| self.queue.producer());
         let (producer, queue) = (producer.clone(), self.queue.clone());
-        let send = |mut message: NewMessage| async move {
+        let send = move |mut message: NewMessage| async move {
             message.creates_queue = true;
-            let send = || async { producer.buffer(message.clone()).await?.await };
-            queue.cluster.creating_queues([queue.name()].into(), send).await
+            let send = || async {
+                if may_wait {
+                    return producer.send_waiting(message.clone()).await;
+                }
+                Ok((producer.buffer(message.clone()).await?.await?, None))
+            };
+            let (sent, job) = queue.cluster.creating_queues([queue.name()].into(), send).await?;
+            drop(keep_record.send(job));
+            Ok(sent)
         };
         let sent = self.queue.send_with_middleware(message, send).await?;
         let Some(id) = &sent.job_id else {
@@ -156,7 +224,7 @@ impl<A: Serialize, R> NamedJob<A, R> {
         };
         let mut handle = self.queue.cluster.job(id);
         handle.is_duplicate = sent.duplicate;
-        Ok(handle)
+        Ok((handle, record.try_recv().ok().flatten()))
     }
 
     /// The job as a message, for a [`Transaction`](crate::Transaction) or a [`Producer`]. These create no

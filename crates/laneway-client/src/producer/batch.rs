@@ -44,7 +44,7 @@ impl Item {
 
 pub(super) struct Batch {
     queue: Queue,
-    id: String,
+    pub(super) id: String,
     items: Vec<Item>,
     bytes: usize,
     /// By position, the results of attempts in which other messages met a full disk.
@@ -147,7 +147,7 @@ impl Batch {
         }
     }
 
-    fn finish(self, results: impl IntoIterator<Item = SendResult>) {
+    pub(super) fn finish(self, results: impl IntoIterator<Item = SendResult>) {
         let mut decided = std::mem::take(&mut *self.decided());
         for (index, (item, result)) in self.items.into_iter().zip(results).enumerate() {
             item.finish(decided.remove(&index).unwrap_or(result));

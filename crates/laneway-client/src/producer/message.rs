@@ -3,13 +3,14 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use laneway_wire::queues::{Attributes, Backoff, OnDuplicate, RetryPolicy};
-use laneway_wire::workflows::WorkflowJob;
+use laneway_wire::workflows::{SendJobRequest, WorkflowJob};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::encode::to_json;
 use crate::failover::unique_id;
 use crate::handle::whole_seconds;
+use crate::jobs::named::NAME_ATTRIBUTE;
 use crate::{LanewayError, Push};
 
 /// The end of the year 9999, after which RFC 3339 has no times.
@@ -257,6 +258,20 @@ impl NewMessage {
             dedup_id: push.transaction_id,
             ..Self::raw(push.payload)
         }
+    }
+
+    /// The named job for the route that can wait for its end. `None` for any other message.
+    pub(super) fn to_job_request(&self) -> Option<SendJobRequest> {
+        let (mut job, controls) = (SendJobRequest::default(), self.controls.clone());
+        job.attributes = self.attributes.clone();
+        job.name = job.attributes.remove(NAME_ATTRIBUTE)?;
+        (job.arguments, job.dedup_id) = (Some(self.body.clone()), self.dedup_id.clone());
+        (job.group_id, job.unique_key) = (self.lane.clone(), controls.unique_key);
+        (job.delay, job.deliver_at) = (controls.delay, controls.deliver_at);
+        (job.priority, job.on_duplicate) = (controls.priority, controls.on_duplicate);
+        (job.ttl, job.keep, job.job_id) = (controls.ttl, Some(controls.keep?), controls.job_id);
+        (job.max_attempts, job.backoff) = (controls.max_attempts, controls.backoff);
+        Some(job)
     }
 
     pub(crate) fn into_workflow_job(self, queue: String) -> Result<WorkflowJob, LanewayError> {
