@@ -100,3 +100,21 @@ def test_a_stall_of_the_event_loop_does_not_time_a_request_out(proxy, name, is_c
 
     asyncio.run(main())
     assert not caplog.messages
+
+
+def test_the_reads_of_a_response_need_no_mapped_memory(url, name, monkeypatch):
+    sizes, receive = [], socket.socket.recv
+
+    def note(self, size):
+        sizes.append(size)
+        return receive(self, size)
+
+    async def main():
+        async with laneway.AsyncClient(url) as client:
+            await client.kv(name).put("key", "x" * 60_000, ttl=60)
+            monkeypatch.setattr(socket.socket, "recv", note)
+            return await client.kv(name).get("key")
+
+    assert asyncio.run(main()).value == "x" * 60_000
+    # This is glibc's threshold. Later versions of asyncio may read into a buffer instead.
+    assert max(sizes, default=0) < 128 << 10

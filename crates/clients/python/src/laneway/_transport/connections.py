@@ -25,6 +25,8 @@ CLUSTER_HEADER = "x-laneway-cluster"
 IDLE_SECONDS_MAX = 15.0
 # Shorter than a worker's poll, which would otherwise take turns on two connections and keep both for ever.
 _POOLED_SECONDS_MAX = 8.0
+# asyncio allocates 256 KiB for each read of a socket, for which glibc maps and unmaps memory every time.
+_READ_BYTES = 64 << 10
 # The attribute that marks the cancellation of a request of which nothing was sent.
 WHILE_CONNECTING = "laneway_while_connecting"
 
@@ -136,6 +138,8 @@ class _Connector(aiohttp.TCPConnector):
             setattr(error, WHILE_CONNECTING, True)
             raise
         if transport := connection.transport:
+            if hasattr(transport, "max_size"):
+                transport.max_size = _READ_BYTES
             info = transport.get_extra_info
             if (sock := info("socket")) and (address := info("peername")):
                 self.route = Route(sock.family, address, info("sslcontext"), monotonic())
