@@ -17,7 +17,7 @@ export class LanewayError extends Error {
   readonly status: number | undefined;
   /** Whether repeating the call is safe and may succeed. */
   readonly retryable: boolean;
-  /** Set if `sendAndWait` failed after it had stored the job. Wait for that job instead of sending it again. */
+  /** Set if `sendAndWait` failed after it had stored the job. Wait for that job instead of sending it. */
   declare readonly jobId?: string;
 
   constructor(message: string, { code, status, retryable = false, cause }: Details) {

@@ -57,7 +57,7 @@ export class Exchange {
           return true;
         },
         onComplete() {
-          let text = decoder.decode(Buffer.concat(chunks));
+          let text = decoder.decode(chunks.length === 1 ? chunks[0] : Buffer.concat(chunks));
           const line = STATUS_LINE.exec(text);
           if (line) [status, asksToAvoid, text] = [Number(line[1]), line[2] !== undefined, text.slice(line[0].length)];
           resolve({ status, isText, asksToAvoid, closes, cluster, text });
@@ -100,8 +100,9 @@ export class Exchange {
 
 /** `headers` alternates between names and values. */
 function header(headers: readonly Buffer[], name: string): string | undefined {
-  const at = headers.findIndex(
-    (field, index) => index % 2 === 0 && field.length === name.length && field.toString().toLowerCase() === name,
-  );
-  return at < 0 ? undefined : String(headers[at + 1]);
+  for (let at = 0; at < headers.length; at += 2) {
+    const field = headers[at] as Buffer;
+    if (field.length === name.length && field.toString().toLowerCase() === name) return headers[at + 1]?.toString();
+  }
+  return undefined;
 }

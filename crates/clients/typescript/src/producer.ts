@@ -54,7 +54,7 @@ export interface Outgoing {
   readonly repeatable: boolean;
   /** A header of the request, so only messages that have the same one can share a request. */
   readonly traceparent?: string | undefined;
-  /** A first attempt that also waits for the job's end. It stores what `store` would, so any retry is plain. */
+  /** A first attempt that also waits for the job's end. It stores what `store` would, so a retry is plain. */
   readonly storeAndWait?: ((requestId: string, node: number) => Promise<Sent>) | undefined;
 }
 

@@ -340,7 +340,7 @@ export class Transport {
     limitMs: number,
   ): Promise<Response> {
     const node = this.#nodes[index] as Endpoint;
-    const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
+    const { method, parts, isUntraced } = parseRoute(route);
     const target = testMode.redirect ?? node;
     // undici waits for the global `setImmediate` before it reuses a connection.
     const reset = hasFakeTimers() || undefined;
@@ -353,13 +353,13 @@ export class Transport {
     if (request.waitMs && !request.isBackground) headers['x-laneway-heartbeat'] = '1';
     const options = {
       method,
-      path: basePath + pathOf(template, request.parameter) + (request.query ? queryString(request.query) : ''),
+      path: basePath + pathOf(parts, request.parameter) + (request.query ? queryString(request.query) : ''),
       headers,
       reset,
       body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
     };
     const start = (): Exchange => new Exchange(pool, options);
-    const exchange = UNTRACED_ROUTE.test(route) ? untraced(start) : start();
+    const exchange = isUntraced ? untraced(start) : start();
     // A test that is redirected must not probe the real nodes.
     const failover = testMode.redirect || request.isBackground ? undefined : this.#failover;
     const inFlight = {
@@ -433,10 +433,28 @@ function classify(cause: SystemError, { isAborted, isAbandoned }: Exchange): [co
   return ['connection', 'lost the connection to'];
 }
 
-function pathOf(template: string, parameter: string | string[] | undefined): string {
+interface ParsedRoute {
+  readonly method: 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
+  /** The text around its path's parameters. */
+  readonly parts: readonly string[];
+  readonly isUntraced: boolean;
+}
+
+const parsedRoutes = new Map<string, ParsedRoute>();
+
+function parseRoute(route: string): ParsedRoute {
+  let parsed = parsedRoutes.get(route);
+  if (!parsed) {
+    const [method, template] = route.split(' ') as [ParsedRoute['method'], string];
+    parsed = { method, parts: template.split(/{\w+}/), isUntraced: UNTRACED_ROUTE.test(route) };
+    parsedRoutes.set(route, parsed);
+  }
+  return parsed;
+}
+
+function pathOf(parts: readonly string[], parameter: string | string[] | undefined): string {
   const values = Array.isArray(parameter) ? parameter : [parameter];
-  let next = 0;
-  return template.replace(/{\w+}/g, () => encodeURIComponent(values[next++] ?? ''));
+  return parts.reduce((path, part, index) => path + encodeURIComponent(values[index - 1] ?? '') + part);
 }
 
 function queryString(query: object): string {
