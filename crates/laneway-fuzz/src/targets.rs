@@ -8,7 +8,9 @@ use laneway_node::messages::Attribute;
 use laneway_raft::check_peer_bytes;
 use laneway_storage::check_backlog_bytes;
 use laneway_storage::checkpoint::{check_checkpoint_bytes, check_manifest_bytes};
-use laneway_storage::codec::{decode_catalog_entry, decode_entry, frames};
+use laneway_storage::codec::{
+    BlockSummary, compress_block, decode_catalog_entry, decode_entry, decompress_block, frames, is_compressed,
+};
 use laneway_storage::dedup::check_dedup_bytes;
 use laneway_storage::wal::fuzz_segment;
 use laneway_topics::{FilterIndex, FilterPolicy, Scope, Subject};
@@ -16,7 +18,7 @@ use laneway_topics::{FilterIndex, FilterPolicy, Scope, Subject};
 use crate::repair;
 
 /// Every parser under test.
-pub static TARGETS: [Target; 12] = [
+pub static TARGETS: [Target; 13] = [
     Target {
         name: "archive",
         parse: laneway_archive::fuzz,
@@ -64,6 +66,12 @@ pub static TARGETS: [Target; 12] = [
         parse: entry,
         repair: None,
         golden: &["entry-", "catalog-entry-"],
+    },
+    Target {
+        name: "block",
+        parse: block,
+        repair: None,
+        golden: &["compressed-block-"],
     },
     Target {
         name: "config",
@@ -144,6 +152,24 @@ fn entry(input: &[u8]) {
     format_result(
         decode_entry(&body).map(|(_, entry, _)| frames(&entry.blob).take_while(Result::is_ok).count()),
     );
+}
+
+/// A block that can be read has the same frames after decompressing it, and after compressing it again.
+fn block(input: &[u8]) {
+    let read = |block: &Bytes| frames(block).collect::<Result<Vec<_>, _>>();
+    let block = Bytes::copy_from_slice(input);
+    let (summary, plain) = (BlockSummary::of(&block), decompress_block(&block));
+    let (Ok(found), Ok(plain)) = (read(&block), plain) else {
+        return;
+    };
+    assert_eq!(summary.plain_bytes, plain.len());
+    assert!(summary.may_have_ids || found.iter().all(|frame| frame.transaction_id.is_empty()));
+    assert_eq!(read(&plain).as_ref(), Ok(&found));
+    if is_compressed(&block)
+        && let Some(again) = compress_block(&plain)
+    {
+        assert_eq!(read(&again), Ok(found));
+    }
 }
 
 /// The first line is a filter policy. The rest is a message's body, and the value of an attribute of each

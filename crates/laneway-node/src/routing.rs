@@ -6,6 +6,7 @@
 //! | The request is for | Send it with | After a split |
 //! | --- | --- | --- |
 //! | one slot | [`Router::at_slot`] | it follows the slot |
+//! | one slot for each of its parts | [`Router::at_slots`] | each part follows its slot |
 //! | all slots | [`Router::ask_all`], [`Router::on_each_partition`] | it covers each slot once |
 //! | some slots | [`Router::at_route`] inside [`Router::routed`] | the closure reruns on the new table |
 //! | a Raft group as such | [`Router::at_group`] | it acts on whichever slots the group has |
@@ -29,6 +30,7 @@ pub(crate) mod liveness;
 pub(crate) mod membership;
 pub(crate) mod memory;
 pub(crate) mod partial;
+pub(crate) mod parts;
 mod retry;
 mod route;
 pub(crate) mod slots;

@@ -125,6 +125,7 @@ pub(crate) enum Event<'a> {
 pub(crate) enum Msg<R: Replica> {
     /// Boxed, because every message is copied several times at the size of the largest.
     Request(Box<(R::Request, Caller<R>)>),
+    Requests(Vec<(R::Request, Caller<R>)>),
     /// Propose the queued requests.
     Flush,
     /// The minimum delay after the newest entry in flight may have passed (see `depth.rs`).
@@ -263,6 +264,11 @@ impl<R: Replica> Actor for ReplicaActor<R> {
         let started = Instant::now();
         match message {
             Msg::Request(boxed) => proposals::receive(replica, boxed.0, boxed.1),
+            Msg::Requests(requests) => {
+                for (request, caller) in requests {
+                    proposals::receive(replica, request, caller);
+                }
+            }
             Msg::Flush => {
                 replica.driver().flush_mailed = false;
                 replica.driver().schedule_flush();

@@ -89,14 +89,25 @@ impl SpanCache {
         self.span(lease, lane)?.conflated
     }
 
-    /// The span's offsets with this transaction id, ascending. `None` if the span is not cached.
-    pub fn find(&self, lease: LeaseId, lane: LaneId, transaction_id: &str) -> Option<Vec<Offset>> {
+    /// For each transaction id, the span's offsets that have it, ascending. `None` if the span is not cached.
+    ///
+    /// An empty id matches nothing: a message that was pushed without an id is acked by its message id.
+    pub fn find<'a>(
+        &self,
+        lease: LeaseId,
+        lane: LaneId,
+        transaction_ids: impl ExactSizeIterator<Item = &'a str>,
+    ) -> Option<Vec<Vec<Offset>>> {
         let span = self.span(lease, lane)?;
-        let wanted = Self::hash(transaction_id);
-        let mut found = Vec::new();
-        for (at, hash) in (0u64..).zip(&span.hashes) {
-            if *hash == wanted {
-                found.push(span.first.plus(at));
+        let mut found = vec![Vec::new(); transaction_ids.len()];
+        // The ids are sorted, and not the span, so that a short ack of a long batch stays cheap.
+        let wanted = transaction_ids.zip(0..).filter(|(id, _)| !id.is_empty());
+        let mut wanted: Vec<(u64, usize)> = wanted.map(|(id, at)| (Self::hash(id), at)).collect();
+        wanted.sort_unstable();
+        for (ahead, hash) in (0u64..).zip(&span.hashes) {
+            let from = wanted.partition_point(|(wanted, _)| wanted < hash);
+            for (_, at) in wanted[from..].iter().take_while(|(wanted, _)| wanted == hash) {
+                found[*at].push(span.first.plus(ahead));
             }
         }
         Some(found)
@@ -115,14 +126,15 @@ mod tests {
         let lease = |n| LeaseId::new(WallTime(0), PartitionId(0), n);
         let hashes = |names: &[&str]| names.iter().map(|name| SpanCache::hash(name)).collect::<Vec<_>>();
         cache.put(lease(1), LaneId(1), Offset(5), hashes(&["a", "b", "a"]), None);
+        let find = |n, ids: &[&str]| cache.find(lease(n), LaneId(1), ids.iter().copied());
+        let twice = vec![Offset(5), Offset(7)];
         assert_eq!(
-            cache.find(lease(1), LaneId(1), "a"),
-            Some(vec![Offset(5), Offset(7)])
+            find(1, &["a", "x", "b", "", "a"]),
+            Some(vec![twice.clone(), vec![], vec![Offset(6)], vec![], twice])
         );
-        assert_eq!(cache.find(lease(1), LaneId(1), "x"), Some(vec![]));
         cache.put(lease(2), LaneId(1), Offset(0), hashes(&["c", "d"]), None);
-        assert_eq!(cache.find(lease(1), LaneId(1), "a"), None);
-        assert_eq!(cache.find(lease(2), LaneId(1), "d"), Some(vec![Offset(1)]));
+        assert_eq!(find(1, &["a"]), None);
+        assert_eq!(find(2, &["d"]), Some(vec![vec![Offset(1)]]));
         cache.remove(lease(2), LaneId(1));
         let inner = cache.inner.lock();
         assert_eq!((inner.messages, inner.spans.len(), inner.order.len()), (0, 0, 0));

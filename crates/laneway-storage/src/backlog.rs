@@ -187,10 +187,11 @@ impl BacklogFile {
         IndexReader::new(self)
     }
 
-    /// Reads and checks the block of `bytes` bytes at `at`.
+    /// Reads and checks the block at `at`, which has `bytes` bytes without compression.
     pub(crate) fn block(&self, at: u32, bytes: u32) -> Result<Block, FileError> {
         let at = u64::from(at);
-        let raw = self.section(at, u64::from(bytes), "a block's checksum does not match")?;
+        let bytes_max = u64::from(bytes).min(self.index_at.saturating_sub(at));
+        let raw = self.section(at, bytes_max, "a block's checksum does not match")?;
         Block::decode(raw).map_err(|_| FileError::damaged(&self.path, at, "a block is malformed"))
     }
 
@@ -221,21 +222,21 @@ impl BacklogFile {
         Ok(Some(next))
     }
 
-    /// Reads and verifies the section of `bytes` bytes at `at`, and returns its body.
+    /// Reads and verifies the section of at most `bytes` bytes at `at`, and returns its body.
     fn section(&self, at: u64, bytes: u64, mismatch: &'static str) -> Result<Bytes, FileError> {
         let raw = sealed::read_within(&*self.file, &self.path, self.bytes, at, bytes)?;
         let mut cursor = Cursor::new(&raw);
         let header = (|| Ok::<_, Malformed>((cursor.u32()?, cursor.u32()?)))();
         let (crc, body_bytes) =
             header.map_err(|_| FileError::damaged(&self.path, at, "a section is too short"))?;
-        if u64::from(body_bytes) + SECTION_HEADER_BYTES != bytes {
+        if u64::from(body_bytes) + SECTION_HEADER_BYTES > bytes {
             return Err(FileError::damaged(
                 &self.path,
                 at,
                 "a section has another length than expected",
             ));
         }
-        let body = raw.slice(8..);
+        let body = raw.slice(8..8 + body_bytes as usize);
         if crc != crc_at(self.number, at, &body) {
             return Err(FileError::damaged(&self.path, at, mismatch));
         }

@@ -5,9 +5,11 @@
 
 mod catalog;
 mod checksum;
+mod compressed;
 mod entry;
 mod envelope;
 mod frame;
+mod zstd;
 
 use bincode::BorrowDecode;
 use bincode::de::read::{Reader, SliceReader};
@@ -16,8 +18,11 @@ use bincode::serde::BorrowCompat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::zstd::{COMPRESSED_INPUT_BYTES_MAX, compress, decompress};
 pub use catalog::{decode_catalog_entry, encode_catalog_entry};
 pub use checksum::checksum;
+pub(crate) use compressed::LARGE_BLOCK_BYTES_MIN;
+pub use compressed::{BlockSummary, compress_block, decompress_block, is_compressed};
 pub use entry::encode_entry_from;
 pub use entry::{ENTRY_HEADER_BYTES, Origin, decode_entry, decode_split, encode_entry};
 pub use envelope::{Attribute, DeadLetterInfo, Envelope};

@@ -138,6 +138,20 @@ struct State {
     expired_before: WallTime,
 }
 
+impl State {
+    fn in_memory(&self) -> impl Iterator<Item = &MemoryRows> {
+        self.frozen.iter().map(|rows| &**rows).chain([&self.current])
+    }
+
+    fn rows_in_memory(&self) -> u64 {
+        self.in_memory().map(MemoryRows::len).sum()
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+}
+
 impl DedupStore {
     /// Opens the store in `dir`, which is created if missing, with the `files` that the checkpoint's manifest
     /// lists. Other dedup files there are deleted.
@@ -189,12 +203,12 @@ impl DedupStore {
 
     /// The key of a message.
     pub fn key(queue: QueueId, lane: &str, transaction_id: &str) -> DedupKey {
-        let parts = [
-            &queue.0.to_le_bytes(),
-            lane.as_bytes(),
-            &[0],
-            transaction_id.as_bytes(),
-        ];
+        Self::key_of_bytes(queue, lane, transaction_id.as_bytes())
+    }
+
+    /// [`Self::key`] for an id that is read from a frame.
+    pub fn key_of_bytes(queue: QueueId, lane: &str, transaction_id: &[u8]) -> DedupKey {
+        let parts = [&queue.0.to_le_bytes(), lane.as_bytes(), &[0], transaction_id];
         DedupKey(hash_parts(&parts, 0))
     }
 
@@ -222,7 +236,7 @@ impl DedupStore {
     /// `wall` is exact up to the year 2112, `offset` up to 40 bits. A row is kept for at least
     /// `window_seconds`.
     pub fn insert(&self, key: DedupKey, offset: Offset, wall: WallTime, window_seconds: u64) {
-        self.insert_tagged(None, key, offset, wall, window_seconds);
+        self.insert_tagged(None, [(key, offset)], wall, window_seconds);
     }
 
     /// [`Self::insert`] for a row that is freed when its queue is deleted: see [`Self::freeze_for`].
@@ -234,21 +248,33 @@ impl DedupStore {
         wall: WallTime,
         window_seconds: u64,
     ) {
-        self.insert_tagged(purge::tag_of(queue), key, offset, wall, window_seconds);
+        self.insert_all(queue, [(key, offset)], wall, window_seconds);
+    }
+
+    /// [`Self::insert_for`] for the messages of one push. Lookups wait while `rows` is read.
+    pub fn insert_all(
+        &self,
+        queue: QueueId,
+        rows: impl IntoIterator<Item = (DedupKey, Offset)>,
+        wall: WallTime,
+        window_seconds: u64,
+    ) {
+        self.insert_tagged(purge::tag_of(queue), rows, wall, window_seconds);
     }
 
     fn insert_tagged(
         &self,
         queue: Option<QueueTag>,
-        key: DedupKey,
-        offset: Offset,
+        rows: impl IntoIterator<Item = (DedupKey, Offset)>,
         wall: WallTime,
         window_seconds: u64,
     ) {
-        let value = RowValue::new(offset, wall, window_seconds);
         let mut state = self.write_state();
         state.wall = state.wall.max(wall);
-        state.current.insert(Row { key, value, queue });
+        for (key, offset) in rows {
+            let value = RowValue::new(offset, wall, window_seconds);
+            state.current.insert(Row { key, value, queue });
+        }
     }
 
     /// The offset and timestamp in the newest row of `key`, unless that is older than `not_before`.
@@ -278,11 +304,11 @@ impl DedupStore {
 
     /// The limit that the store has reached, if any. The caller should reject pushes while it is full.
     pub fn full(&self) -> Option<DedupBound> {
-        let stats = self.stats();
-        let rows_bytes = stats.rows_in_memory * memory::ROW_BYTES;
-        if stats.file_bytes + rows_bytes >= self.shared.options.bytes_max {
+        let state = self.read_state();
+        let rows = state.rows_in_memory();
+        if state.file_bytes() + rows * memory::ROW_BYTES >= self.shared.options.bytes_max {
             Some(DedupBound::Bytes)
-        } else if stats.rows_in_memory >= self.shared.options.rows_in_memory_max {
+        } else if rows >= self.shared.options.rows_in_memory_max {
             Some(DedupBound::RowsInMemory)
         } else {
             None
@@ -460,15 +486,12 @@ impl DedupStore {
 
     pub fn stats(&self) -> DedupStats {
         let state = self.read_state();
-        let memory = state.frozen.iter().map(|rows| &**rows).chain([&state.current]);
-        let (rows, bytes) = memory.fold((0, 0), |(rows, bytes), part| {
-            (rows + part.len(), bytes + part.memory_bytes())
-        });
+        let bytes: u64 = state.in_memory().map(MemoryRows::memory_bytes).sum();
         DedupStats {
-            rows_in_memory: rows,
+            rows_in_memory: state.rows_in_memory(),
             rows_in_files: state.files.iter().map(|file| file.rows).sum(),
             files: state.files.len() as u64,
-            file_bytes: state.files.iter().map(|file| file.bytes).sum(),
+            file_bytes: state.file_bytes(),
             memory_bytes: bytes + state.files.iter().map(|file| file.memory_bytes()).sum::<u64>(),
         }
     }

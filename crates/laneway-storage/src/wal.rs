@@ -453,6 +453,15 @@ impl Wal {
         self.handle.shared.read_around(segment, at, bytes)
     }
 
+    /// How many bytes to read for the block at `at`. A compressed one may be longer, when plain, than the
+    /// rest of its entry.
+    pub(crate) fn stored_bytes_max(&self, segment: u64, at: u32, plain_bytes: u32) -> u32 {
+        let body = self.handle.shared.body_around(segment, at, 1);
+        body.map_or(plain_bytes, |(_, (body_at, bytes))| {
+            plain_bytes.min(body_at + bytes - at)
+        })
+    }
+
     /// Like [`Wal::read_at`], but only from the cache, so it never waits for the disk.
     pub fn read_at_cached(&self, segment: u64, at: u64, bytes: u32) -> Option<Bytes> {
         self.handle.shared.read_at_cached(segment, at, bytes)

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::repo::{self, cargo};
 
 /// The names in `laneway_fuzz::TARGETS`, repeated so that xtask need not link the broker.
-const TARGETS: [&str; 12] = [
+const TARGETS: [&str; 13] = [
     "http-bodies",
     "wal",
     "checkpoint",
@@ -18,6 +18,7 @@ const TARGETS: [&str; 12] = [
     "backup",
     "archive",
     "entry",
+    "block",
     "config",
     "peer",
     "filter",

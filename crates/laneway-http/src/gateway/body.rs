@@ -16,7 +16,7 @@ use http_body_util::BodyExt;
 use laneway_node::budget::REQUEST_COPIES;
 use laneway_node::memory::{Cap, Class, MemoryAccount, MemoryKind, Reservation, Size};
 use laneway_node::process::anonymous_bytes;
-use laneway_node::{Buffer, offload_rest, requeue};
+use laneway_node::{Buffer, decompress, offload_rest, requeue};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -319,12 +319,11 @@ impl BodyReader {
         self.charge(received, u64::from(bytes))?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let mut unpacked = Buffer::zeroed(bytes);
-        match zstd::bulk::decompress_to_buffer(packed, unpacked.as_mut()) {
-            Ok(length) if length == bytes => Ok(unpacked.into()),
-            Ok(_) | Err(_) => Err(ApiError::bad_body(format!(
-                "a part of the body is not a zstd frame of {bytes} bytes"
-            ))),
+        if !decompress(packed, unpacked.as_mut()) {
+            let message = format!("a part of the body is not a zstd frame of {bytes} bytes");
+            return Err(ApiError::bad_body(message));
         }
+        Ok(unpacked.into())
     }
 
     /// Largest body.

@@ -10,7 +10,8 @@ use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
 use laneway_node::{AckItem, AckOutcome, AckReply, AckRequest, RequestId};
 use laneway_wire::limits::{GROUP_DEFAULT, REASON_BYTES_MAX};
-use laneway_wire::{AckBatchRequest, AckResult};
+use laneway_wire::{AckBatchRequest, AckResult, Text};
+use serde::{Deserialize, Serialize};
 
 use crate::access::scope;
 use crate::error::ApiError;
@@ -21,18 +22,43 @@ use crate::json;
 use crate::names::{check_group, check_transaction_id, quoted, request_id};
 use crate::warning;
 
+/// Text of a result whose transaction id is a UUID, roughly.
+const RESULT_BYTES: usize = 160;
+
 pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
     let request = parse_single(request_id(&parts.headers)?, &received.bytes)?;
     scope::check_acks(&gateway, gateway.principal(), &request.items).await?;
     describe_acks(&gateway, &request.items, &received.bytes, false).await;
-    answer(&gateway, request).await
+    answer(&gateway, request, wants_counts(&received.bytes)).await
 }
 
 pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
+    let counts = wants_counts(&received.bytes);
     let request = admit_batch(&gateway, &parts.headers, &mut received).await?;
-    answer(&gateway, request).await
+    answer(&gateway, request, counts).await
+}
+
+/// Whether the body has `"answer":"counts"`. Most have no such key, which a search finds faster than a parser.
+fn wants_counts(body: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Wanted<'a> {
+        #[serde(borrow)]
+        answer: Option<Text<'a>>,
+    }
+    str::from_utf8(body).is_ok_and(|text| text.contains("\"answer\""))
+        && json::parse(body).is_ok_and(|wanted: Wanted<'_>| wanted.answer.as_deref() == Some("counts"))
+}
+
+/// The short answer.
+#[derive(Serialize)]
+struct AckCounts<'a> {
+    count: usize,
+    success: usize,
+    failed: usize,
+    /// That of the first item that failed.
+    error: Option<&'a str>,
 }
 
 /// Parses a batch, checks the caller's rights, stores the details of its failures, and frees the body.
@@ -53,14 +79,30 @@ pub(super) async fn admit_batch(
     Ok(request)
 }
 
-async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiError> {
+async fn answer(gateway: &Gateway, request: AckRequest, counts: bool) -> Result<Response, ApiError> {
     let ids = ids(&request);
     let replies = if ids.is_empty() {
         Vec::new()
     } else {
         gateway.node.ack(request).await?
     };
-    Ok(json::response(StatusCode::OK, &results(gateway, &ids, &replies)?))
+    let results = results(gateway, &ids, &replies)?;
+    if !counts {
+        return Ok(json::response_of_size(
+            StatusCode::OK,
+            &results,
+            ids.len() * RESULT_BYTES,
+        ));
+    }
+    let errors = results.iter().filter_map(|result| result.error.as_deref());
+    let failed = errors.clone().count();
+    let counts = AckCounts {
+        count: results.len(),
+        success: results.len() - failed,
+        failed,
+        error: errors.into_iter().next(),
+    };
+    Ok(json::response(StatusCode::OK, &counts))
 }
 
 /// Each item's transaction id, and whether it names a lease.

@@ -28,6 +28,10 @@ use crate::gateway::body::{BodyReader, Received};
 /// `Content-Type` of both.
 const CONTENT_TYPE: &str = "application/x-queen-push";
 
+/// What each body starts with. No JSON does.
+const PUSH: [u8; 4] = *b"QPB1";
+const TRANSACTION: [u8; 4] = *b"QTB1";
+
 /// Memory of a message beside its bytes, which may be as few as one.
 const MESSAGE_BYTES: u64 = 256;
 
@@ -40,13 +44,15 @@ const IDS: u8 = 4;
 /// The messages of each group are one zstd frame.
 const FRAMES: u8 = 8;
 
-/// Whether a body is in a binary form.
-pub(crate) fn is_binary(headers: &HeaderMap) -> bool {
+/// Whether a body is in a binary form. Queen ignores the type, and some of its tools label every body as JSON.
+pub(crate) fn is_binary(headers: &HeaderMap, body: &[u8]) -> bool {
     let value = headers
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok());
     let kind = value.and_then(|value| value.split(';').next());
     kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case(CONTENT_TYPE))
+        || body.starts_with(&PUSH)
+        || body.starts_with(&TRANSACTION)
 }
 
 /// What a binary body asks for.
@@ -66,15 +72,17 @@ pub(crate) fn push(
     received: &mut Received,
     producer: Option<Arc<str>>,
 ) -> Result<Body, ApiError> {
-    let mut body = Reader::behind(received, *b"QPB1")?;
+    let whole = received.bytes.clone();
+    let mut body = Reader::behind(&whole, PUSH)?;
     let flags = body.flags(PACKED | COUNTS | IDS | FRAMES)?;
-    if flags & PACKED != 0 {
+    let rest = if flags & PACKED == 0 {
+        whole.slice_ref(body.rest)
+    } else {
         let bytes = body.u32()?;
-        let rest = std::mem::take(&mut body.rest);
-        body.rest = bodies.unpack(received, &rest, bytes)?;
-    }
+        bodies.unpack(received, body.rest, bytes)?
+    };
     let mut groups = Groups::new(bodies, received, producer);
-    groups.read(&mut body, flags)?;
+    groups.read(&rest, flags)?;
     Ok(Body {
         head: Bytes::new(),
         items: groups.items,
@@ -88,12 +96,13 @@ pub(crate) fn transaction(
     received: &mut Received,
     producer: Option<Arc<str>>,
 ) -> Result<Body, ApiError> {
-    let mut body = Reader::behind(received, *b"QTB1")?;
+    let whole = received.bytes.clone();
+    let mut body = Reader::behind(&whole, TRANSACTION)?;
     let flags = body.flags(COUNTS)?;
     let head_bytes = body.u32()?;
-    let head = body.take(head_bytes)?;
+    let head = whole.slice_ref(body.take(head_bytes)?);
     let mut groups = Groups::new(bodies, received, producer);
-    groups.read(&mut body, FRAMES)?;
+    groups.read(&whole.slice_ref(body.rest), FRAMES)?;
     Ok(Body {
         head: crate::json::or_empty_object(head),
         items: groups.items,
@@ -140,54 +149,57 @@ impl<'a> Groups<'a> {
         }
     }
 
-    fn read(&mut self, body: &mut Reader, flags: u8) -> Result<(), ApiError> {
+    fn read(&mut self, groups: &Bytes, flags: u8) -> Result<(), ApiError> {
+        let mut body = Reader { rest: groups };
         for number in 0..body.u32()? {
-            let (queue, lane) = (body.text()?, body.text()?);
+            let names = (body.text()?, body.text()?);
             let messages = body.u32()?;
             charge_messages(self.bodies, self.received, messages.into())?;
+            self.items.reserve(messages as usize);
             let place = |at| format!("groups[{number}].messages[{at}]");
             if flags & FRAMES != 0 {
                 let bytes = body.u32()?;
                 let packed = body.take(bytes)?;
-                let unpacked = unpacked_bytes(&packed)?;
-                let mut frames = Reader {
-                    rest: self.bodies.unpack(self.received, &packed, unpacked)?,
-                };
+                let unpacked = self
+                    .bodies
+                    .unpack(self.received, packed, unpacked_bytes(packed)?)?;
+                let mut frames = Reader { rest: &unpacked };
                 for at in 0..messages {
-                    let (id, payload) = frames.frame()?;
-                    self.message(|| place(at), &queue, &lane, &id, &payload)?;
+                    let (message_id, id, payload) = frames.frame()?;
+                    // Its own id is the transaction id when it has no other.
+                    let own = id.is_empty().then(|| UuidText::new(message_id));
+                    self.message(
+                        || place(at),
+                        &unpacked,
+                        names,
+                        own.as_deref().unwrap_or(id),
+                        payload,
+                    )?;
                 }
                 frames.end()?;
             } else {
                 for at in 0..messages {
-                    let id = if flags & IDS == 0 {
-                        Bytes::new()
-                    } else {
-                        body.text()?
-                    };
+                    let id = if flags & IDS == 0 { "" } else { body.text()? };
                     let bytes = body.u32()?;
-                    let payload = body.take(bytes)?;
-                    self.message(|| place(at), &queue, &lane, &id, &payload)?;
+                    self.message(|| place(at), groups, names, id, body.take(bytes)?)?;
                 }
             }
         }
         body.end()
     }
 
+    /// `payload` must lie in `body`.
     fn message(
         &mut self,
         place: impl Fn() -> String,
-        queue: &Bytes,
-        lane: &Bytes,
-        id: &Bytes,
-        payload: &Bytes,
+        body: &Bytes,
+        (queue, lane): (&str, &str),
+        id: &str,
+        payload: &[u8],
     ) -> Result<(), ApiError> {
         let json = bounded_json::parse_payload(payload)
             .map_err(|error| ApiError::bad_body(format!("{} is not valid JSON: {error}", place())))?;
-        let (queue, lane) = (text(queue), text(lane));
-        let item = self
-            .lanes
-            .item(payload, place, queue, Some(lane), Some(text(id)), json)?;
+        let item = self.lanes.item(body, place, queue, Some(lane), Some(id), json)?;
         self.items.push(item);
         Ok(())
     }
@@ -200,26 +212,19 @@ fn unpacked_bytes(packed: &[u8]) -> Result<u32, ApiError> {
         .ok_or_else(|| ApiError::bad_body("a group is not a zstd frame with a content size"))
 }
 
-/// Of a [`Reader::text`].
-fn text(checked: &Bytes) -> &str {
-    std::str::from_utf8(checked).expect("checked when it was read")
-}
-
 /// What is left of a binary body.
-struct Reader {
-    rest: Bytes,
+struct Reader<'a> {
+    rest: &'a [u8],
 }
 
-impl Reader {
-    fn behind(received: &Received, magic: [u8; 4]) -> Result<Self, ApiError> {
-        let mut rest = received.bytes.clone();
-        if !rest.starts_with(&magic) {
-            let name = String::from_utf8_lossy(&magic).into_owned();
+impl<'a> Reader<'a> {
+    fn behind(body: &'a [u8], magic: [u8; 4]) -> Result<Self, ApiError> {
+        let Some(rest) = body.strip_prefix(&magic) else {
+            let name = String::from_utf8_lossy(&magic);
             return Err(ApiError::bad_body(format!(
                 "a body of type {CONTENT_TYPE} must begin with {name} here"
             )));
-        }
-        rest.advance(magic.len());
+        };
         Ok(Self { rest })
     }
 
@@ -241,38 +246,26 @@ impl Reader {
         self.rest.try_get_u32_le().map_err(|_| short())
     }
 
-    fn take(&mut self, bytes: u32) -> Result<Bytes, ApiError> {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        if bytes > self.rest.len() {
-            return Err(short());
-        }
-        Ok(self.rest.split_to(bytes))
+    fn take(&mut self, bytes: u32) -> Result<&'a [u8], ApiError> {
+        self.rest.split_off(..bytes as usize).ok_or_else(short)
     }
 
     /// Text with its length before it.
-    fn text(&mut self) -> Result<Bytes, ApiError> {
+    fn text(&mut self) -> Result<&'a str, ApiError> {
         let bytes = self.u16()?;
-        let text = self.take(bytes)?;
-        match std::str::from_utf8(&text) {
-            Ok(_) => Ok(text),
-            Err(_) => Err(ApiError::bad_body("a name in the binary body is not UTF-8")),
-        }
+        str::from_utf8(self.take(bytes)?)
+            .map_err(|_| ApiError::bad_body("a name in the binary body is not UTF-8"))
     }
 
-    /// Transaction id and payload of a message as its client frames it. Its own id is the transaction id when
-    /// it has no other.
-    fn frame(&mut self) -> Result<(Bytes, Bytes), ApiError> {
+    /// The id, transaction id and payload of a message as its client frames it.
+    fn frame(&mut self) -> Result<(u128, &'a str, &'a [u8]), ApiError> {
         let bytes = self.u32()?;
         let mut frame = Self {
             rest: self.take(bytes)?,
         };
         frame.flags(0)?;
         let id = frame.rest.try_get_u128().map_err(|_| short())?;
-        let mut transaction_id = frame.text()?;
-        if transaction_id.is_empty() {
-            transaction_id = Bytes::copy_from_slice(UuidText::new(id).as_bytes());
-        }
-        Ok((transaction_id, frame.rest))
+        Ok((id, frame.text()?, frame.rest))
     }
 
     fn end(&self) -> Result<(), ApiError> {

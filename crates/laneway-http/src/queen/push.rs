@@ -44,13 +44,16 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.items);
     // The node frees the body once it has copied the payloads.
     received.bytes = Bytes::new();
-    let items: Vec<_> = request.items.iter().map(without_payload).collect();
-    let replies = if items.is_empty() {
+    let count = request.items.len();
+    let names_items = !counts || traced.is_some();
+    let items = request.items.iter().filter(|_| names_items);
+    let items: Vec<_> = items.map(without_payload).collect();
+    let replies = if count == 0 {
         Vec::new()
     } else {
         gateway.node.push(request).await?
     };
-    if replies.len() != items.len() {
+    if replies.len() != count {
         return Err(ApiError::internal(
             "the push returned the wrong number of results",
         ));
@@ -95,7 +98,7 @@ fn read(
 ) -> Result<(PushRequest, bool), ApiError> {
     let request_id = request_id(head)?;
     let producer = producer(gateway);
-    if binary::is_binary(head) {
+    if binary::is_binary(head, &received.bytes) {
         let binary::Body { items, counts, .. } = binary::push(&gateway.bodies, received, producer)?;
         return Ok((PushRequest { request_id, items }, counts));
     }
@@ -255,7 +258,13 @@ impl Lanes {
             return Ok(last.clone());
         }
         check_names(queue, Some(lane), None)?;
-        Ok(self.last.insert((queue.into(), lane.into())).clone())
+        let known = self
+            .last
+            .take()
+            .map(|(known, _)| known)
+            .filter(|known| **known == *queue);
+        let queue = known.unwrap_or_else(|| queue.into());
+        Ok(self.last.insert((queue, lane.into())).clone())
     }
 }
 

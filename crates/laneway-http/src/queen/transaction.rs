@@ -220,7 +220,7 @@ fn queue_results<'a>(
 /// Reads and checks a body of either form.
 fn read(gateway: &Gateway, parts: &Parts, received: &mut Received) -> Result<Parsed, Unfit> {
     let producer = push::producer(gateway);
-    if !binary::is_binary(&parts.headers) {
+    if !binary::is_binary(&parts.headers, &received.bytes) {
         check_size(received.bytes.len())?;
         return parse(producer, &received.bytes);
     }

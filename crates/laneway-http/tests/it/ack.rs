@@ -304,3 +304,30 @@ async fn batch_over_the_limit_is_refused_and_nothing_is_done() {
     let done = broker.ack(&popped, &messages(&popped)[1..], "completed").await;
     assert_eq!(flags(&done[1]), (true, true, false, false));
 }
+
+#[tokio::test(start_paused = true)]
+async fn counts_replace_the_results_when_asked_for() {
+    let broker = Broker::start().await;
+    broker.push_numbers("q", "p", 0..3).await;
+    let popped = broker.pop("q", "").await;
+    let mut items = Vec::from_iter(
+        messages(&popped)
+            .into_iter()
+            .map(|message| ack_item(message, "completed")),
+    );
+    let mut first = items.remove(0);
+    first["answer"] = json!("counts");
+    let answer = broker.post("/api/v1/ack", &first).await.expect(200);
+    assert_eq!(answer.body, r#"{"count":1,"success":1,"failed":0,"error":null}"#);
+
+    items[0]["transactionId"] = json!("answer");
+    let listed = json!({"acknowledgments": [items[0]]});
+    assert!(broker.post("/api/v1/ack/batch", &listed).await.json().is_array());
+    let body = json!({"acknowledgments": items, "answer": "counts"});
+    let answer = broker.post("/api/v1/ack/batch", &body).await.expect(200);
+    assert_eq!(
+        answer.json(),
+        json!({"count": 2, "success": 1, "failed": 1, "error": UNRESOLVABLE})
+    );
+    assert_eq!(broker.pop("q", "").await, Value::Null);
+}

@@ -243,3 +243,13 @@ async fn partly_stored_push_fails_or_is_201_with_errors_of_the_refused_items() {
         [json!(0), json!(1), json!(1)]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn binary_body_needs_no_content_type() {
+    let broker = Broker::start().await;
+    // Asks for counts, and has one message for the lane `p` of the queue `q`.
+    let body = "QPB1\x02\x01\0\0\0\x01\0q\x01\0p\x01\0\0\0\x01\0\0\x007";
+    let answer = broker.request("POST", "/api/v1/push", body).await.expect(201);
+    assert_eq!(answer.json()["queued"], 1);
+    assert_eq!(broker.pop("q", "").await["messages"][0]["data"], 7);
+}

@@ -1,36 +1,29 @@
 //! Ack and extend. An ack request becomes one command per lane, group and lease, and its replies keep the
 //! request's order.
 
+mod call;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesOrdered;
-use laneway_core::command::{
-    Ack, AckItem as CoreItem, AckStatus, Command, Extend, Nack, NackContext, RequestKey,
-};
+use laneway_core::command::{AckStatus, Extend, RequestKey};
 use laneway_core::ids::{LaneId, LeaseId, PartitionId};
 use laneway_core::reply::{Acked, AckedItem, Extended, Refusal, Reply};
-use laneway_replica::Replicas;
-use laneway_replica::partition::{Ask, PartitionHandle};
 use laneway_replica::position::{At, note};
-use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::Xxh3;
 
 use super::Lanes;
-use super::nack::{self, first_error, is_failure};
+use super::nack::first_error;
 use super::names::check_request_id;
 use super::plain::PlainCommand;
-use super::resolve::{Resolved, resolve};
 use super::whole::error_if_all_failed;
 use crate::api::{
     AckItem, AckOutcome, AckReply, AckRequest, ErrorClass, ErrorCode, ExtendReply, RequestError, RequestId,
 };
 use crate::hash::content_hash;
-use crate::routing::{
-    AtLeader, RetryDeadline, Route, RouteError, RouteTable, advises_retry, refused, unexpected,
-};
+use crate::routing::parts::PartResult;
+use crate::routing::{RetryDeadline, Route, RouteError, RouteTable, advises_retry, refused, unexpected};
+
+pub(crate) use call::{AckTarget, AckTargets};
 
 /// Replaces a lease id that does not parse. It is never live, so the state machine rejects it like an expired
 /// lease.
@@ -39,10 +32,6 @@ pub(crate) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
 /// The most targets of one request that are in flight. This is enough to fill a log entry, and bounds the
 /// memory that a long request uses for them.
 const TARGETS_IN_FLIGHT_MAX: usize = 4_096;
-
-/// One item's error is copied for each other lane that fails without one, and a request may have thousands of
-/// lanes.
-const REQUEST_ERROR_BYTES_MAX: usize = 1_024;
 
 /// The items of one request that have the same lane, group and lease.
 struct Target {
@@ -69,19 +58,23 @@ impl Lanes {
         self.check_ack_items(request.items.len())?;
         let targets = group_by_target(&request.items);
         let error = first_error(&request.items);
-        let mut waiting = (0u32..).zip(&targets);
-        let mut running = FuturesOrdered::new();
+        let ack_for = |part: usize| ack_for(&targets[part], part, &request, error);
         let mut outcomes = Vec::with_capacity(targets.len());
-        loop {
-            while running.len() < TARGETS_IN_FLIGHT_MAX
-                && let Some((part, target)) = waiting.next()
-            {
-                running.push_back(self.ack_target(target, part, &request, error));
+        while outcomes.len() < targets.len() {
+            let parts = outcomes.len()..targets.len().min(outcomes.len() + TARGETS_IN_FLIGHT_MAX);
+            let mut replies = self.router.at_slots(parts.clone().map(ack_for).collect()).await;
+            let mut retry = RetryDeadline::new(&self.replicas.limits);
+            // A transaction holds these lanes for a moment.
+            while replies.iter().any(is_held) && retry.wait().await {
+                let held = parts.clone().zip(&replies).filter(|(_, reply)| is_held(reply));
+                let acks = held.map(|(part, _)| ack_for(part)).collect();
+                let again = Box::pin(self.router.at_slots(acks)).await;
+                for (reply, again) in replies.iter_mut().filter(|reply| is_held(reply)).zip(again) {
+                    *reply = again;
+                }
             }
-            let Some(outcome) = running.next().await else {
-                break;
-            };
-            outcomes.push(outcome);
+            let replies = targets[parts].iter().zip(replies);
+            outcomes.extend(replies.map(|(target, reply)| applied(target, &request.items, reply)));
         }
         merge_replies(request.items.len(), &targets, outcomes)
     }
@@ -99,49 +92,6 @@ impl Lanes {
             ErrorCode::BadRequest,
             message,
         ))
-    }
-
-    async fn ack_target(
-        &self,
-        target: &Target,
-        part: u32,
-        request: &AckRequest,
-        request_error: Option<&Arc<str>>,
-    ) -> Result<Applied, RequestError> {
-        let items: Vec<&AckItem> = target
-            .indexes
-            .iter()
-            .map(|index| &request.items[*index])
-            .collect();
-        let mut ack = AckTarget::new(target.lane, &target.group, target.lease, &items, request_error);
-        ack.request = request.request_id.as_ref().map(|id| RequestKey {
-            id: id.0.to_string(),
-            part,
-            content: content_hash(&[
-                &target.lane.0.to_le_bytes(),
-                &target.lease.map_or(0, |lease| lease.0).to_le_bytes(),
-                &ack.items_hash.to_le_bytes(),
-            ]),
-        });
-
-        let mut retry = RetryDeadline::new(&self.replicas.limits);
-        loop {
-            let At { position, answer } = self.router.at_slot(target.lane.slot(), ack.clone()).await?;
-            let (answer, conflated) = answer;
-            if answer == Reply::Refused(Refusal::BundlePending) && retry.wait().await {
-                continue;
-            }
-            note(position);
-            return match answer {
-                Reply::Acked(acked) if acked.items.len() == target.indexes.len() => {
-                    let completes = items.iter().all(|item| item.status == AckStatus::Completed);
-                    let conflated = conflated.filter(|_| acked.lease_released && completes);
-                    Ok(Applied { acked, conflated })
-                }
-                Reply::Refused(refusal) => Err(refused(refusal)),
-                reply => Err(unexpected(&reply)),
-            };
-        }
     }
 
     /// Extends the lease on every lane where it is live. A lease is never shortened.
@@ -226,140 +176,64 @@ impl Lanes {
     }
 }
 
+/// The request to the leader for the target with the number `part`.
+fn ack_for(
+    target: &Target,
+    part: usize,
+    request: &AckRequest,
+    request_error: Option<&Arc<str>>,
+) -> AckTarget {
+    let items: Vec<&AckItem> = target
+        .indexes
+        .iter()
+        .map(|index| &request.items[*index])
+        .collect();
+    let mut ack = AckTarget::new(target.lane, &target.group, target.lease, &items, request_error);
+    ack.request = request.request_id.as_ref().map(|id| RequestKey {
+        id: id.0.to_string(),
+        part: u32::try_from(part).expect("ack_items_max is a u32"),
+        content: content_hash(&[
+            &target.lane.0.to_le_bytes(),
+            &target.lease.map_or(0, |lease| lease.0).to_le_bytes(),
+            &ack.items_hash.to_le_bytes(),
+        ]),
+    });
+    ack
+}
+
+fn is_held(reply: &PartResult<AckTarget>) -> bool {
+    reply
+        .as_ref()
+        .is_ok_and(|reply| reply.answer.0 == Reply::Refused(Refusal::BundlePending))
+}
+
+fn applied(
+    target: &Target,
+    items: &[AckItem],
+    reply: PartResult<AckTarget>,
+) -> Result<Applied, RequestError> {
+    match reply?.noted() {
+        (Reply::Acked(acked), conflated) if acked.items.len() == target.indexes.len() => {
+            let completes = || {
+                target
+                    .indexes
+                    .iter()
+                    .all(|index| items[*index].status == AckStatus::Completed)
+            };
+            let conflated = conflated.filter(|_| acked.lease_released && completes());
+            Ok(Applied { acked, conflated })
+        }
+        (Reply::Refused(refusal), _) => Err(refused(refusal)),
+        (reply, _) => Err(unexpected(&reply)),
+    }
+}
+
 /// The routes to the partitions in which a lease can have lanes.
 fn routes_of_lease(table: &RouteTable, lease: LeaseId) -> Vec<Route> {
     match lease.partition() {
         // The id of a lease that spans partitions names none of them.
         PartitionId::CATALOG => table.routes().collect(),
         origin => table.family_routes(origin),
-    }
-}
-
-/// Asks a partition's leader to apply the acks of one lane, group and lease.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AckTarget {
-    request: Option<RequestKey>,
-    pub(crate) lane: LaneId,
-    pub(crate) group: Arc<str>,
-    pub(crate) lease: Option<LeaseId>,
-    items_hash: u128,
-    items: Vec<AckPart>,
-    /// See [`NackContext::request_error`].
-    request_error: Option<Arc<str>>,
-}
-
-impl AckTarget {
-    pub(crate) fn new(
-        lane: LaneId,
-        group: &Arc<str>,
-        lease: Option<LeaseId>,
-        items: &[&AckItem],
-        request_error: Option<&Arc<str>>,
-    ) -> Self {
-        let lacks_reason = items
-            .iter()
-            .any(|item| is_failure(item.status) && item.error.is_none());
-        let parts = items.iter().map(|item| AckPart {
-            transaction_id: Arc::clone(&item.transaction_id),
-            status: item.status,
-            error: item.error.clone(),
-        });
-        Self {
-            request: None,
-            lane,
-            group: Arc::clone(group),
-            lease,
-            items_hash: hash_items(group, items),
-            items: parts.collect(),
-            request_error: request_error
-                .filter(|_| lacks_reason)
-                .map(|error| error[..error.floor_char_boundary(REQUEST_ERROR_BYTES_MAX)].into()),
-        }
-    }
-
-    /// Whether it fails a message, or retries one and completes another. Its effect then depends on a lease.
-    pub(crate) fn is_nack(&self) -> bool {
-        let all = |status| self.items.iter().all(|item| item.status == status);
-        !all(AckStatus::Completed) && !all(AckStatus::Retry)
-    }
-
-    /// Finds the messages by their transaction ids. Also returns the context of its failures, if any, and
-    /// [`Resolved::conflated`].
-    pub(crate) async fn resolve(
-        self,
-        replicas: &Replicas,
-        partition: &Arc<PartitionHandle>,
-    ) -> Result<(Ack, Option<NackContext>, Option<u64>), RequestError> {
-        let ids: Vec<Arc<str>> = self
-            .items
-            .iter()
-            .map(|item| Arc::clone(&item.transaction_id))
-            .collect();
-        let Resolved {
-            candidates,
-            conflated,
-        } = resolve(replicas, partition, self.lane, &self.group, self.lease, &ids).await?;
-        let items = self
-            .items
-            .iter()
-            .zip(candidates)
-            .map(|(item, candidates)| CoreItem {
-                status: item.status,
-                candidates,
-                transaction_id: is_failure(item.status).then(|| item.transaction_id.to_string()),
-                error: item.error.as_deref().map(str::to_owned),
-            });
-        let ack = Ack {
-            request: self.request,
-            lane: self.lane,
-            group: self.group.to_string(),
-            lease_id: self.lease,
-            items_hash: self.items_hash,
-            items: items.collect(),
-        };
-        let context = nack::context(replicas, partition, &ack, self.request_error.as_deref()).await?;
-        Ok((ack, context, conflated))
-    }
-}
-
-/// One ack of an [`AckTarget`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct AckPart {
-    transaction_id: Arc<str>,
-    status: AckStatus,
-    error: Option<Arc<str>>,
-}
-
-impl AtLeader for AckTarget {
-    const WRITES: bool = true;
-    /// The reply, and [`Resolved::conflated`].
-    type Answer = At<(Reply, Option<u64>)>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let partition = replicas.own_partition(group)?;
-        // Until a new leader is serving, it may not know messages that the previous leader delivered.
-        partition.until_serving().await?;
-        let (lane, lease) = (self.lane, self.lease);
-        let needs_v2 = lease.is_none() && self.is_nack();
-        let (ack, context, conflated) = self.resolve(replicas, partition).await?;
-        let bytes = context.as_ref().map_or(0, NackContext::bytes);
-        let command = match context {
-            context if needs_v2 => Command::NackV2(Nack {
-                ack,
-                context: context.unwrap_or_default(),
-            }),
-            Some(context) => Command::Nack(Nack { ack, context }),
-            None => Command::Ack(ack),
-        };
-        let reply = partition.ask(Ask::Command(command, Bytes::new()), bytes).await?;
-        // A retry needs the span to report the same conflated count.
-        if let (Reply::Acked(acked), Some(lease), None) = (&reply.answer, lease, conflated)
-            && acked.lease_released
-            && let Ok(stores) = partition.stores()
-        {
-            stores.spans.remove(lease, lane);
-        }
-        Ok(reply.map(|reply| (reply, conflated)))
     }
 }
 
@@ -370,6 +244,13 @@ fn group_by_target(items: &[AckItem]) -> Vec<Target> {
     for (index, item) in items.iter().enumerate() {
         let Ok(lane) = item.lane else { continue };
         let lease = item.lease_id.map(|lease| lease.unwrap_or(NO_SUCH_LEASE));
+        // The items of a lane usually follow each other.
+        if let Some(last) = targets.last_mut()
+            && (last.lane, last.lease, &last.group) == (lane, lease, &item.group)
+        {
+            last.indexes.push(index);
+            continue;
+        }
         let at = *known.entry((lane, &item.group, lease)).or_insert_with(|| {
             targets.push(Target {
                 lane,
@@ -438,27 +319,6 @@ fn with_retry_advice(mut error: RequestError) -> RequestError {
         | ErrorClass::Unavailable => "; this ack was not applied: retry it",
     });
     error
-}
-
-/// The hash of the items as the client sent them. A retry has the same hash.
-fn hash_items(group: &str, items: &[&AckItem]) -> u128 {
-    let mut hash = Xxh3::new();
-    let mut put = |text: &str| {
-        hash.update(&(text.len() as u64).to_le_bytes());
-        hash.update(text.as_bytes());
-    };
-    put(group);
-    for item in items {
-        put(&item.transaction_id);
-        put(match item.status {
-            AckStatus::Completed => "completed",
-            AckStatus::Retry => "retry",
-            AckStatus::Failed => "failed",
-            AckStatus::DeadLetter => "dlq",
-        });
-        put(item.error.as_deref().unwrap_or_default());
-    }
-    hash.digest128()
 }
 
 impl AckOutcome {

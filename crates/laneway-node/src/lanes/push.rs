@@ -1,21 +1,23 @@
 //! Push. A request becomes one command per lane, called a part, and its replies keep the request's order.
 
+mod call;
+
 use std::collections::{HashMap, HashSet};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{TryFutureExt, join_all};
-use futures_util::stream::{self, StreamExt};
+use futures_util::future::join_all;
 use laneway_core::command::RequestKey;
-use laneway_core::ids::{MessageId, PartitionId, Slot};
+use laneway_core::ids::MessageId;
 use laneway_core::reply::{Pushed as LanePushed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
-use laneway_replica::Replicas;
+use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
-use laneway_replica::partition::{Ask, PushAsk, PushAskItem};
+use laneway_replica::partition::{PushAsk, PushAskItem};
 use laneway_replica::position::{At, note};
 use laneway_storage::dedup::DedupStore;
 use laneway_storage::{Buffer, codec};
@@ -30,7 +32,10 @@ use crate::api::{
 };
 use crate::encryption::Keyring;
 use crate::hash::content_hash;
-use crate::routing::{AtLeader, RetryDeadline, after_another_attempt, refused, retry_message, unexpected};
+use crate::routing::parts::Part;
+use crate::routing::{RetryDeadline, after_another_attempt, refused, retry_message, unexpected};
+
+pub(crate) use call::PushLanes;
 
 /// The largest command. A log entry holds a batch of commands plus one more, and must fit into one frame
 /// between nodes.
@@ -128,10 +133,12 @@ impl Lanes {
         encrypt: Encrypt,
     ) -> Result<Vec<PushReply>, RequestError> {
         check_request_id(request.request_id.as_ref())?;
-        for item in &request.items {
+        for run in request.items.chunk_by(is_same_lane) {
             // Every queue has the queue-mode group, so its name counts towards the limit.
-            self.check_names(&item.queue, &[&item.lane, QUEUE_MODE_GROUP])?;
-            self.check_transaction_id(&item.transaction_id)?;
+            self.check_names(&run[0].queue, &[&run[0].lane, QUEUE_MODE_GROUP])?;
+            for item in run {
+                self.check_transaction_id(&item.transaction_id)?;
+            }
         }
         if request.items.is_empty() {
             return Ok(Vec::new());
@@ -167,22 +174,16 @@ impl Lanes {
         queues: &HashMap<Arc<str>, Arc<QueueRow>>,
         encrypt: Encrypt,
     ) -> Vec<Result<LanePushed, RequestError>> {
-        let push = |at: usize| {
-            let (part, key) = (&parts[at], keys[at].clone());
-            self.push_part(part, key, Arc::clone(&queues[&part.queue]), request, encrypt)
-                .map_err(with_retry_advice)
-        };
-        if parts.len() == 1 {
-            return vec![Box::pin(push(0)).await];
-        }
+        let pushes = parts.iter().zip(keys).map(|(part, key)| PartPush {
+            part,
+            key,
+            queue: &queues[&part.queue],
+            items: &request.items,
+            encrypt,
+        });
+        let pushes: Vec<PartPush<'_>> = pushes.collect();
         let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms);
-        let push_some = |parts: Vec<usize>| {
-            stream::iter(parts)
-                .map(push)
-                .buffered(PARTS_IN_FLIGHT_MAX)
-                .collect()
-        };
-        let mut outcomes: Vec<_> = push_some((0..parts.len()).collect()).await;
+        let mut outcomes = self.push_each(&pushes).await;
         let mut tried = parts.len();
         loop {
             let was_overloaded =
@@ -192,11 +193,64 @@ impl Lanes {
                 return outcomes;
             }
             tried = overloaded.len();
-            let retried: Vec<_> = push_some(overloaded.clone()).await;
+            let again: Vec<PartPush<'_>> = overloaded.iter().map(|at| pushes[*at]).collect();
+            let retried = Box::pin(self.push_each(&again)).await;
             for (at, outcome) in overloaded.into_iter().zip(retried) {
                 outcomes[at] = outcome;
             }
         }
+    }
+
+    /// Makes the first attempts together, and then retries each part that needs it.
+    async fn push_each(&self, pushes: &[PartPush<'_>]) -> Vec<Result<LanePushed, RequestError>> {
+        let mut outcomes = Vec::with_capacity(pushes.len());
+        for pushes in pushes.chunks(PARTS_IN_FLIGHT_MAX) {
+            let started = (WallTime(self.replicas.clock.wall_us()), Instant::now());
+            let mut asks = Vec::with_capacity(pushes.len());
+            let mut built = Vec::with_capacity(pushes.len());
+            for push in pushes {
+                built.push(self.ask_for(push, push.queue).map(|ask| asks.push(ask)));
+            }
+            let mut replies = self.router.at_slots(asks).await.into_iter();
+            let mut retries = Vec::new();
+            for (push, built) in pushes.iter().zip(built) {
+                let reply = built.and_then(|()| replies.next().expect("one reply for each part"));
+                match stored(push.part, reply) {
+                    Break(pushed) => outcomes.push(Some(Ok(pushed))),
+                    Continue(reply) => {
+                        let (at, retry) = (outcomes.len(), self.retry_part(push, started, reply));
+                        retries.push(Box::pin(async move { (at, retry.await) }));
+                        outcomes.push(None);
+                    }
+                }
+            }
+            for (at, outcome) in join_all(retries).await {
+                outcomes[at] = Some(outcome.map_err(with_retry_advice));
+            }
+        }
+        outcomes.into_iter().flatten().collect()
+    }
+
+    /// The request to the leader. Its frames are encrypted if `queue` needs that, and else compressed.
+    fn ask_for(&self, push: &PartPush<'_>, queue: &Arc<QueueRow>) -> Result<PushAsk, RequestError> {
+        let encrypts = queue.settings.encryption_enabled || push.encrypt == Encrypt::Always;
+        let encrypted = encrypts.then(|| push.part.encrypted(push.items, &self.keyring));
+        let encrypted = encrypted.transpose()?;
+        let part = encrypted.as_ref().unwrap_or(push.part);
+        check_bytes(part.bytes())?;
+        let transaction_ids = part
+            .indexes
+            .iter()
+            .map(|index| &*push.items[*index].transaction_id);
+        let mut ask = push_ask(part, Some(push.key.clone()), Arc::clone(queue), transaction_ids);
+        if !encrypts
+            && ask.items.len() > 1
+            && self.router.feature_level() >= FeatureLevel::RELEASE_0_10
+            && let Some(block) = codec::compress_block(&ask.block)
+        {
+            ask.block = block;
+        }
+        Ok(ask)
     }
 
     /// The rows of all queues that `items` name. Missing queues are created concurrently, so that they share
@@ -315,66 +369,43 @@ impl Lanes {
             .collect())
     }
 
-    /// Stores one part. After an unknown outcome it is sent again under the same key, so it is stored once
-    /// and gets the first attempt's reply. The gateway must do this, because the published clients retry only
-    /// whole requests, never items.
-    async fn push_part(
+    /// Goes on with a part whose first attempt, made at `started`, has not stored it. After an unknown outcome
+    /// it is sent again under the same key, so it is stored once and gets the first attempt's reply. The
+    /// gateway must do this, because the published clients retry only whole requests, never items.
+    async fn retry_part(
         &self,
-        part: &LanePart,
-        key: RequestKey,
-        mut row: Arc<QueueRow>,
-        request: &PushRequest,
-        encrypt: Encrypt,
+        push: &PartPush<'_>,
+        (first_sent, started): (WallTime, Instant),
+        mut reply: Result<At<Reply>, RequestError>,
     ) -> Result<LanePushed, RequestError> {
-        let mut tries = 0;
-        let mut retry = RetryDeadline::new(&self.replicas.limits);
-        let first_sent = WallTime(self.replicas.clock.wall_us());
-        let resend_deadline = Instant::now() + Duration::from_millis(self.replicas.limits.push_again_ms());
+        let (part, limits) = (push.part, &self.replicas.limits);
+        let (mut row, mut tries) = (Arc::clone(push.queue), 0);
+        let mut retry = RetryDeadline::new(limits);
+        let resend_deadline = started + Duration::from_millis(limits.push_again_ms());
         let mut unknown_outcome: Option<(RequestError, RetryDeadline)> = None;
         loop {
-            let encrypted = row.settings.encryption_enabled || encrypt == Encrypt::Always;
-            let encrypted = encrypted.then(|| part.encrypted(&request.items, &self.keyring));
-            let encrypted = encrypted.transpose()?;
-            let part = encrypted.as_ref().unwrap_or(part);
-            check_bytes(part.bytes())?;
-            let transaction_ids = part
-                .indexes
-                .iter()
-                .map(|index| &*request.items[*index].transaction_id);
-            let mut ask = push_ask(part, Some(key.clone()), Arc::clone(&row), transaction_ids);
-            ask.first_sent = unknown_outcome.is_some().then_some(first_sent);
-            let slot = Slot::of(row.id, &part.lane);
-            let At { position, answer } = match self.router.at_slot(slot, ask).await {
-                Ok(reply) => reply,
+            tries += u32::from(reply.is_ok());
+            match reply.map(|At { position, answer }| (position, answer)) {
                 Err(error) => {
                     let (earlier, resend) = unknown_outcome.take().unzip();
                     let error = after_another_attempt(earlier, error);
-                    let mut resend = resend.unwrap_or_else(|| {
-                        RetryDeadline::new(&self.replicas.limits).no_longer_than(resend_deadline)
-                    });
+                    let first = || RetryDeadline::new(limits).no_longer_than(resend_deadline);
+                    let mut resend = resend.unwrap_or_else(first);
                     if error.class != ErrorClass::OutcomeUnknown || !resend.wait().await {
                         return Err(error);
                     }
                     unknown_outcome = Some((error, resend));
-                    continue;
-                }
-            };
-            tries += 1;
-            match answer {
-                Reply::Pushed(pushed) if pushed.items.len() == part.indexes.len() => {
-                    note(position);
-                    return Ok(pushed);
                 }
                 // Not after an unknown outcome: that attempt's messages may have been delivered before the
                 // queue was deleted.
-                Reply::Refused(Refusal::QueueGone)
+                Ok((_, Reply::Refused(Refusal::QueueGone)))
                     if tries <= STALE_RETRIES_MAX && unknown_outcome.is_none() =>
                 {
                     // The queue was deleted meanwhile, and a push creates it again.
                     Box::pin(self.router.catalog_up_to_date()).await?;
                     row = Box::pin(self.queue_for_push(&part.queue)).await?;
                 }
-                Reply::Refused(Refusal::PlanOutdated) if tries <= STALE_RETRIES_MAX => {
+                Ok((_, Reply::Refused(Refusal::PlanOutdated))) if tries <= STALE_RETRIES_MAX => {
                     // The queue's settings have changed, and may now require encryption.
                     if Box::pin(self.router.catalog_up_to_date()).await.is_ok()
                         && let Some(known) = self.known_queue(&part.queue)
@@ -383,43 +414,49 @@ impl Lanes {
                         row = Arc::new(known);
                     }
                 }
-                Reply::Refused(Refusal::BundlePending) if retry.wait().await => {}
-                Reply::Refused(refusal) => {
+                Ok((_, Reply::Refused(Refusal::BundlePending))) if retry.wait().await => {}
+                Ok((position, Reply::Refused(refusal))) => {
                     note(position);
                     let earlier = unknown_outcome.map(|(error, _)| error);
                     return Err(after_another_attempt(earlier, refused(refusal)));
                 }
-                reply => return Err(unexpected(&reply)),
+                Ok((_, reply)) => return Err(unexpected(&reply)),
             }
+            let mut ask = self.ask_for(push, &row)?;
+            ask.first_sent = unknown_outcome.is_some().then_some(first_sent);
+            reply = match stored(part, self.router.at_slot(ask.slot(), ask).await) {
+                Break(pushed) => return Ok(pushed),
+                Continue(reply) => reply,
+            };
         }
     }
 }
 
-impl AtLeader for PushAsk {
-    const WRITES: bool = true;
-    type Answer = At<Reply>;
+/// A part, and all that an attempt to store it needs.
+#[derive(Clone, Copy)]
+struct PartPush<'a> {
+    part: &'a LanePart,
+    key: &'a RequestKey,
+    queue: &'a Arc<QueueRow>,
+    /// Those of the whole request.
+    items: &'a [PushItem],
+    encrypt: Encrypt,
+}
 
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<At<Reply>, RequestError> {
-        replicas.check_disk()?;
-        let partition = replicas.own_partition(group)?;
-        let bytes = self.block.len();
-        partition.ask(Ask::Push(self), bytes).await
-    }
-
-    fn take_payload(&mut self) -> Vec<Bytes> {
-        vec![std::mem::take(&mut self.block)]
-    }
-
-    /// Validates the frames from a peer, because every replica will parse them when it applies the entry.
-    fn set_payload(&mut self, payload: Bytes) -> bool {
-        let mut frames = codec::frames(&payload);
-        let fit = self.items.iter().all(|item| {
-            let frame = frames.next();
-            matches!(frame, Some(Ok(frame)) if frame.bytes == item.frame_bytes)
-        });
-        let fit = fit && frames.next().is_none();
-        self.block = payload;
-        fit
+/// Breaks with the result if the attempt has stored the part.
+fn stored(
+    part: &LanePart,
+    reply: Result<At<Reply>, RequestError>,
+) -> ControlFlow<LanePushed, Result<At<Reply>, RequestError>> {
+    match reply {
+        Ok(At {
+            position,
+            answer: Reply::Pushed(pushed),
+        }) if pushed.items.len() == part.indexes.len() => {
+            note(position);
+            Break(pushed)
+        }
+        other => Continue(other),
     }
 }
 
@@ -462,12 +499,16 @@ fn request_key(id: &RequestId, part: u32, lane: &LanePart) -> RequestKey {
     }
 }
 
+fn is_same_lane(one: &PushItem, other: &PushItem) -> bool {
+    // Neighbours usually share their names.
+    let is_same = |one: &Arc<str>, other: &Arc<str>| Arc::ptr_eq(one, other) || one == other;
+    is_same(&one.lane, &other.lane) && is_same(&one.queue, &other.queue)
+}
+
 /// Groups items by queue and lane, keeping their order, and encodes their frames.
 pub(crate) fn group_by_lane(items: &[PushItem]) -> Vec<LanePart> {
     if let [first, rest @ ..] = items
-        && rest
-            .iter()
-            .all(|item| item.lane == first.lane && item.queue == first.queue)
+        && rest.iter().all(|item| is_same_lane(item, first))
     {
         return vec![lane_part(first, (0..items.len()).collect(), items)];
     }
@@ -510,16 +551,17 @@ fn lane_part(first: &PushItem, indexes: Vec<usize>, items: &[PushItem]) -> LaneP
             .iter()
             .map(|index| (&items[*index], &items[*index].payload)),
     );
-    let mut same_as = Vec::with_capacity(indexes.len());
-    let mut seen: HashMap<&str, u32> = HashMap::new();
-    for (at, index) in (0u32..).zip(&indexes) {
-        let item = &items[*index];
-        let mut earlier = None;
-        if !item.transaction_id.is_empty() && indexes.len() > 1 {
-            earlier = seen.get(&*item.transaction_id).copied();
-            seen.entry(&item.transaction_id).or_insert(at);
+    let mut same_as = vec![None; indexes.len()];
+    if indexes.len() > 1 {
+        let ids = indexes.iter().map(|index| &*items[*index].transaction_id);
+        let mut ids: Vec<(&str, u32)> = ids.zip(0..).filter(|(id, _)| !id.is_empty()).collect();
+        // Ids that grow with time, as most clients make them, are sorted already.
+        ids.sort_unstable();
+        for same in ids.chunk_by(|one, next| one.0 == next.0) {
+            for (_, at) in &same[1..] {
+                same_as[*at as usize] = Some(same[0].1);
+            }
         }
-        same_as.push(earlier);
     }
     LanePart {
         queue: Arc::clone(&first.queue),

@@ -50,20 +50,15 @@ pub(crate) async fn resolve(
     lane: LaneId,
     group: &Arc<str>,
     lease: Option<LeaseId>,
-    transaction_ids: &[Arc<str>],
+    transaction_ids: &[impl AsRef<str> + Sync],
 ) -> Result<Resolved, RequestError> {
     let stores = partition.stores()?;
-    let mut found: Vec<Vec<Offset>> = transaction_ids
-        .iter()
-        .map(|id| {
-            // An empty id matches nothing: a message that was pushed without an id is acked by its message
-            // id.
-            lease
-                .filter(|_| !id.is_empty())
-                .and_then(|lease| stores.spans.find(lease, lane, id))
-                .unwrap_or_default()
-        })
-        .collect();
+    let cached = lease.and_then(|lease| {
+        stores
+            .spans
+            .find(lease, lane, transaction_ids.iter().map(AsRef::as_ref))
+    });
+    let mut found = cached.unwrap_or_else(|| vec![Vec::new(); transaction_ids.len()]);
     if found.iter().all(|offsets| !offsets.is_empty()) {
         return Ok(Resolved {
             candidates: found,
@@ -86,7 +81,7 @@ pub(crate) async fn resolve(
     let missing: Vec<(usize, Arc<str>)> = (0..)
         .zip(transaction_ids)
         .filter(|(at, _)| found[*at].is_empty())
-        .map(|(at, id)| (at, Arc::clone(id)))
+        .map(|(at, id)| (at, Arc::from(id.as_ref())))
         .collect();
     let scan_max = u64::from(replicas.limits.resolve_scan_max);
     let vfs = Arc::clone(&stores.vfs);

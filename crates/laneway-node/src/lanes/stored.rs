@@ -31,22 +31,18 @@ pub(crate) async fn read_some(
         .collect())
 }
 
-/// The transaction id that clients see: the producer's, or else the message id as text.
-fn transaction_id(lane: LaneId, message: &StoredMessage) -> String {
-    if message.transaction_id.is_empty() {
-        String::from(&*MessageId::new(message.wall, lane, message.offset).text())
-    } else {
-        message.transaction_id.clone()
-    }
-}
-
 /// A stored message as clients see it.
 pub(crate) fn to_message(lane: LaneId, message: StoredMessage) -> PoppedMessage {
     let promised = Annotations::read(message.producer.as_deref()).id;
+    let id = MessageId::new(message.wall, lane, message.offset);
+    let mut transaction_id = message.transaction_id;
+    if transaction_id.is_empty() {
+        transaction_id.push_str(&id.text());
+    }
     PoppedMessage {
-        id: promised.unwrap_or_else(|| MessageId::new(message.wall, lane, message.offset)),
+        id: promised.unwrap_or(id),
         offset: message.offset,
-        transaction_id: transaction_id(lane, &message),
+        transaction_id,
         trace_id: message.trace_id,
         producer: message.producer,
         created: message.wall,

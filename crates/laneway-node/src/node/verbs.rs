@@ -166,6 +166,8 @@ verbs! {
         83: dead_letters::failures::Subject => dead_letters,
         86, level 10: jobs::damage::ReadDamage => replicas,
         87, level 10: jobs::damage::DropDamaged => replicas,
+        90, level 10: lanes::push::PushLanes => replicas,
+        91, level 10: lanes::ack::AckTargets => replicas,
         89: lanes::rates::leader::UseBurstTokens => lanes,
         93: lanes::reports::queues::UnconfirmedSums => replicas,
         101: dead_letters::search::SearchLetters<laneway_core::ids::QueueId> => dead_letters,

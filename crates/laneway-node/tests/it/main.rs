@@ -2,6 +2,8 @@
 
 mod auto_ack;
 mod basics;
+#[cfg(test)]
+mod batches;
 mod damage;
 mod growth;
 mod light_load;

@@ -111,6 +111,9 @@ impl Link {
     }
 }
 
+/// A request that waits for its reply, or why it was not sent.
+type Submitted<R> = Result<Waiting<At<<R as Replica>::Reply>>, RequestError>;
+
 /// How the rest of the node reaches a replica.
 pub(crate) trait Handle: WhoseOutcome + Send + 'static {
     type Replica: Replica<Handle = Self>;
@@ -129,16 +132,29 @@ pub(crate) trait Handle: WhoseOutcome + Send + 'static {
     }
 
     /// Takes a permit for `bytes` of payload and sends the request. After an error nothing was proposed.
-    fn submit(
-        &self,
-        request: <Self::Replica as Replica>::Request,
-        bytes: usize,
-    ) -> Result<Waiting<At<<Self::Replica as Replica>::Reply>>, RequestError> {
+    fn submit(&self, request: <Self::Replica as Replica>::Request, bytes: usize) -> Submitted<Self::Replica> {
         let (caller, waiting) = caller(Some(self.common().link.admission.admit(bytes)?));
         if !self.cast(Msg::Request(Box::new((request, caller)))) {
             return Err(self.not_taken_up());
         }
         Ok(waiting)
+    }
+
+    /// [`Self::submit`] for several requests, which share one message to the actor.
+    fn submit_each(
+        &self,
+        requests: impl ExactSizeIterator<Item = (<Self::Replica as Replica>::Request, usize)>,
+    ) -> Vec<Submitted<Self::Replica>> {
+        let mut admitted = Vec::with_capacity(requests.len());
+        let submitted = requests.map(|(request, bytes)| {
+            let (caller, waiting) = caller(Some(self.common().link.admission.admit(bytes)?));
+            admitted.push((request, caller));
+            Ok(waiting)
+        });
+        let submitted = submitted.collect();
+        // Without an actor the callers are dropped, which tells each requester that nothing was proposed.
+        self.cast(Msg::Requests(admitted));
+        submitted
     }
 
     /// Raft's read index: a quorum confirms that this node leads, and all that was committed is applied here.

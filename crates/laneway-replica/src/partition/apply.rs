@@ -8,7 +8,7 @@ use laneway_core::command::{Command, Entry};
 use laneway_core::reply::{Outcome, Reply, StoreChange};
 use laneway_core::time::Stamps;
 use laneway_raft::CommittedEntry;
-use laneway_storage::codec;
+use laneway_storage::codec::{self, BlockSummary, FrameText};
 use laneway_storage::dedup::{DedupKey, DedupStore};
 use laneway_storage::payload::WalBlock;
 use laneway_storage::wal::EntryLocation;
@@ -198,11 +198,18 @@ impl Running {
                     .location
                     .expect("an entry that is being applied is in the WAL");
                 let at = location.body_at + entry_blob.blob_at + u64::from(block.at);
+                let frames = &entry_blob.blob[block.at as usize..][..block.bytes as usize];
+                let summary = BlockSummary::of(frames);
                 let place_in_wal = WalBlock {
                     segment: location.segment,
                     at,
-                    bytes: block.bytes,
+                    bytes: u32::try_from(summary.plain_bytes).expect("only short blocks are compressed"),
                 };
+                // The rows that wait for a checkpoint grow with the plain size.
+                let saved = place_in_wal.bytes - block.bytes;
+                self.handle
+                    .bytes_since_checkpoint
+                    .fetch_add(saved.into(), Ordering::Relaxed);
                 payloads.stored(lane, offset_first, count, stamps.wall, place_in_wal);
                 self.meter_messages(queue, lane, count);
                 // Waking costs more than counting, and only a waiting fetch subscribes.
@@ -210,10 +217,8 @@ impl Running {
                     *stored += u64::from(count);
                     self.handle.stored.receiver_count() > 0
                 });
-                if dedup {
-                    let frames = entry_blob
-                        .blob
-                        .slice(block.at as usize..(block.at + block.bytes) as usize);
+                if dedup && summary.may_have_ids {
+                    let frames = entry_blob.blob.slice_ref(frames);
                     self.store_dedup_rows(queue, lane, offset_first, stamps, &frames);
                 }
             }
@@ -245,18 +250,23 @@ impl Running {
         stamps: Stamps,
         frames: &Bytes,
     ) {
-        let (Some(row), Some(view)) = (self.machine.queue(queue), self.machine.lane(lane)) else {
-            return;
-        };
-        let window_seconds = row.settings.dedup_window_seconds;
-        for (at, frame) in (0u64..).zip(codec::frames(frames)) {
-            let frame = frame.unwrap_or_else(|error| panic!("frame {at} of an entry: {error}"));
-            if !frame.transaction_id.is_empty() {
-                let key = DedupStore::key(queue, view.name, &frame.transaction_id);
-                self.stores
-                    .dedup
-                    .insert_for(queue, key, offset_first.plus(at), stamps.wall, window_seconds);
-            }
+        let mut ids = (0u64..)
+            .zip(codec::frames(frames))
+            .map(|(at, frame)| {
+                let frame = frame.unwrap_or_else(|error| panic!("frame {at} of an entry: {error}"));
+                (frame.transaction_id, offset_first.plus(at))
+            })
+            .filter(|(id, _)| !id.as_bytes().is_empty())
+            .peekable();
+        if ids.peek().is_some()
+            && let (Some(row), Some(view)) = (self.machine.queue(queue), self.machine.lane(lane))
+        {
+            let key = |id: &FrameText| DedupStore::key_of_bytes(queue, view.name, id.as_bytes());
+            let rows = ids.map(|(id, offset)| (key(&id), offset));
+            let window_seconds = row.settings.dedup_window_seconds;
+            self.stores
+                .dedup
+                .insert_all(queue, rows, stamps.wall, window_seconds);
         }
     }
 }

@@ -83,7 +83,7 @@ pub struct PushAsk {
     pub queue: Arc<QueueRow>,
     pub lane: Arc<str>,
     pub items: Vec<PushAskItem>,
-    /// The items' frames, concatenated.
+    /// The items' frames, concatenated. Outside a transaction they may be compressed.
     pub block: Bytes,
 }
 
@@ -296,6 +296,20 @@ impl PartitionHandle {
     pub async fn ask(&self, ask: Ask, bytes: usize) -> Result<At<Reply>, RequestError> {
         let waiting = self.submit(ask.into(), bytes)?;
         waiting.outcome(self.link.waits, self).await
+    }
+
+    /// [`Self::ask`] for several requests, each with its payload bytes. They reach the actor together, and
+    /// succeed or fail one by one.
+    pub async fn ask_each(&self, asks: Vec<(Ask, usize)>) -> Vec<Result<At<Reply>, RequestError>> {
+        let mut outcomes = Vec::with_capacity(asks.len());
+        let requests = asks.into_iter().map(|(ask, bytes)| (ask.into(), bytes));
+        for waiting in self.submit_each(requests) {
+            outcomes.push(match waiting {
+                Ok(waiting) => waiting.outcome(self.link.waits, self).await,
+                Err(error) => Err(error),
+            });
+        }
+        outcomes
     }
 
     /// Releases a claim without costing an attempt, and does not wait. It takes no permit, because most

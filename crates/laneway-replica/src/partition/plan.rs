@@ -11,6 +11,7 @@ use laneway_core::parking::{Intervention, LaneAction};
 use laneway_core::reply::{Claimed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
+use laneway_storage::codec;
 use laneway_storage::dedup::{DedupBound, DedupKey};
 
 use super::ask::ANSWER_IS_KEPT;
@@ -410,6 +411,8 @@ pub(super) fn stored_frames(block: &Bytes, asked: &[PushAskItem], items: &[PushI
     if items.iter().all(|item| matches!(item, PushItem::Store)) {
         return block.clone();
     }
+    let is_compressed = codec::is_compressed(block);
+    let block = &codec::decompress_block(block).expect("the frames of a push are checked");
     let mut frames = laneway_storage::Buffer::with_capacity(block.len());
     let mut at = 0;
     for (asked, item) in asked.iter().zip(items) {
@@ -419,7 +422,8 @@ pub(super) fn stored_frames(block: &Bytes, asked: &[PushAskItem], items: &[PushI
         }
         at = end;
     }
-    frames.into()
+    let compressed = is_compressed.then(|| codec::compress_block(frames.as_ref()));
+    compressed.flatten().unwrap_or_else(|| frames.into())
 }
 
 #[cfg(test)]

@@ -385,3 +385,22 @@ async fn binary_forms_carry_the_same_messages() {
     }
     fixture.broker.stop();
 }
+
+#[tokio::test]
+async fn framed_pop_returns_long_batches_whole() {
+    let fixture = Fixture::start();
+    let config = Config::new(&fixture.broker.url).retry_attempts(1);
+    let queen = Queen::connect(config.framed_pop(true)).unwrap();
+    // Several compressed records, and a message that needs a record of its own.
+    let data = |n: usize| json!({"n": n, "text": "paid ".repeat(if n == 150 { 20_000 } else { 100 })});
+    let items = (0..300).map(|n| PushItem::new("long", data(n))).collect();
+    queen.queue("long").push_items(items).await.unwrap();
+    let popped = queen.queue("long").batch(300).wait(false).pop().await.unwrap();
+    assert!(
+        popped
+            .into_iter()
+            .map(|message| message.data)
+            .eq((0..300).map(data))
+    );
+    fixture.broker.stop();
+}

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
 
-use crate::codec::{DecodeError, Frame, FrameIter, frames};
+use crate::codec::{DecodeError, Frame, FrameIter, frames, is_compressed};
 use crate::sealed::cursor::{Cursor, Malformed};
 
 /// A block read from a file; its checksum was verified.
@@ -24,7 +24,7 @@ impl Block {
         let lane = LaneId(cursor.varint()?);
         let first = cursor.varint()?;
         let count = usize::try_from(cursor.varint()?).map_err(|_| Malformed)?;
-        // Each push takes at least two bytes here and seven as frames.
+        // Each push takes at least two bytes here.
         if count == 0 || count > cursor.left() / 2 {
             return Err(Malformed);
         }
@@ -54,6 +54,10 @@ impl Block {
 
     pub(crate) fn count(&self) -> u64 {
         self.pushes.iter().map(|(count, _)| u64::from(*count)).sum()
+    }
+
+    pub(crate) fn is_compressed(&self) -> bool {
+        is_compressed(&self.frames)
     }
 
     /// Timestamp of the newest message.
@@ -87,7 +91,7 @@ impl Block {
     /// Like [`Self::messages`], but skips those before `from` without decoding them.
     pub(crate) fn messages_from(&self, from: Offset) -> BlockMessages<'_> {
         let mut messages = self.messages();
-        while messages.offset < from && messages.has_next() && messages.frames.skip_frame() {
+        while messages.offset < from && messages.has_next() && messages.frames.skip_frames(1) == 1 {
             messages.push.0 -= 1;
             messages.offset = messages.offset.plus(1);
         }

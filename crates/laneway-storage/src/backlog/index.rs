@@ -3,6 +3,7 @@
 //!
 //! An entry has five varints: lane delta, first offset, messages, zigzag delta of the newest wall time, and
 //! block length. Deltas are relative to the section's previous entry, or to 0. Positions follow from lengths.
+//! A compressed block has two more before the messages: a 0, and the bytes that compression saved.
 
 use laneway_core::ids::{LaneId, OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
@@ -25,6 +26,7 @@ pub(crate) struct BacklogEntry {
     pub(crate) count: u32,
     pub(crate) wall_last: WallTime,
     pub(crate) at: u32,
+    /// The block's length without compression.
     pub(crate) bytes: u32,
 }
 
@@ -41,16 +43,22 @@ impl BacklogEntry {
     }
 }
 
-/// Appends the body of a section.
-pub(crate) fn encode_section(out: &mut Vec<u8>, entries: &[BacklogEntry]) {
+/// Appends the body of a section whose last block ends at `end`.
+pub(crate) fn encode_section(out: &mut Vec<u8>, entries: &[BacklogEntry], end: u64) {
     put_length(out, entries.len());
     let (mut lane, mut wall) = (0, 0u64);
-    for entry in entries {
+    let ends = entries.iter().skip(1).map(|next| next.at.into()).chain([end]);
+    for (entry, end) in entries.iter().zip(ends) {
+        let stored_bytes = end - u64::from(entry.at);
         put_varint(out, entry.lane.0 - lane);
         put_varint(out, entry.first.0);
+        if stored_bytes < entry.bytes.into() {
+            put_varint(out, 0);
+            put_varint(out, u64::from(entry.bytes) - stored_bytes);
+        }
         put_varint(out, u64::from(entry.count));
         put_varint(out, zigzag(entry.wall_last.0.wrapping_sub(wall)));
-        put_varint(out, u64::from(entry.bytes));
+        put_varint(out, stored_bytes);
         (lane, wall) = (entry.lane.0, entry.wall_last.0);
     }
 }
@@ -68,7 +76,10 @@ fn decode_section(body: &[u8], mut at: u64) -> Result<(Vec<BacklogEntry>, u64), 
     for _ in 0..count {
         lane = lane.checked_add(cursor.varint()?).ok_or(Malformed)?;
         let first = cursor.varint()?;
-        let messages = cursor.varint_u32()?;
+        let (saved_bytes, messages) = match cursor.varint_u32()? {
+            0 => (cursor.varint_u32()?, cursor.varint_u32()?),
+            messages => (0, messages),
+        };
         wall = wall.wrapping_add(unzigzag(cursor.varint()?));
         let bytes = cursor.varint_u32()?;
         let end = first.checked_add(u64::from(messages)).ok_or(Malformed)?;
@@ -81,7 +92,7 @@ fn decode_section(body: &[u8], mut at: u64) -> Result<(Vec<BacklogEntry>, u64), 
             count: messages,
             wall_last: WallTime(wall),
             at: u32::try_from(at).map_err(|_| Malformed)?,
-            bytes,
+            bytes: bytes.checked_add(saved_bytes).ok_or(Malformed)?,
         });
         at += u64::from(bytes);
     }

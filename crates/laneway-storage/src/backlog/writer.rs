@@ -10,6 +10,7 @@ use laneway_core::time::WallTime;
 
 use super::index::{SECTION_ENTRIES, encode_section};
 use super::{BACKLOG_ENDING, BacklogEntry, FOOTER_MAGIC, MAGIC, REPLACES_MAX, VERSION, crc_at};
+use crate::codec::compress_block;
 use crate::failpoint;
 use crate::sealed::cursor::{put_length, put_varint};
 use crate::sealed::{FileError, SealedWriter, numbered_name};
@@ -32,6 +33,8 @@ pub(crate) struct BacklogMessage<'a> {
     pub(crate) offset: Offset,
     pub(crate) wall: WallTime,
     pub(crate) frame: &'a [u8],
+    /// Whether to compress its block. Only messages that came compressed do, so this needs no feature level.
+    pub(crate) compress: bool,
 }
 
 /// Messages must be pushed in order of lane and offset. The file appears only in [`BacklogWriter::finish`].
@@ -54,6 +57,7 @@ struct OpenBlock {
     first: Offset,
     end: Offset,
     pushes: Vec<(u32, WallTime)>,
+    compress: bool,
 }
 
 impl BacklogWriter {
@@ -111,6 +115,7 @@ impl BacklogWriter {
             offset,
             wall,
             frame,
+            compress,
         } = message;
         let fits = self.block.as_ref().is_some_and(|block| {
             assert!(
@@ -132,10 +137,12 @@ impl BacklogWriter {
                 first: offset,
                 end: offset,
                 pushes: Vec::new(),
+                compress: false,
             });
         }
         let block = self.block.as_mut().expect("opened above");
         block.end = offset.plus(1);
+        block.compress |= compress;
         match block.pushes.last_mut() {
             Some((count, previous)) if *previous == wall => *count += 1,
             _ => block.pushes.push((1, wall)),
@@ -163,7 +170,12 @@ impl BacklogWriter {
             put_varint(&mut self.body, wall.0 - before);
             before = wall.0;
         }
-        self.body.append(&mut self.frames);
+        let is_wanted = block.compress && rest.is_empty();
+        let compressed = is_wanted.then(|| compress_block(&self.frames)).flatten();
+        let frames = compressed.as_deref().unwrap_or(&self.frames);
+        let saved = (self.frames.len() - frames.len()) as u64;
+        self.body.extend_from_slice(frames);
+        self.frames.clear();
         let at = self.write_section(rest)?;
         self.entries.push(BacklogEntry {
             lane: block.lane,
@@ -172,7 +184,7 @@ impl BacklogWriter {
                 .expect("a block holds fewer messages than bytes"),
             wall_last: WallTime(before),
             at: u32::try_from(at).expect("a backlog file is smaller than 4 GiB"),
-            bytes: u32::try_from(self.out.position() - at).expect("a block is smaller than 4 GiB"),
+            bytes: u32::try_from(self.out.position() - at + saved).expect("a block is smaller than 4 GiB"),
         });
         Ok(())
     }
@@ -197,9 +209,14 @@ impl BacklogWriter {
         self.end_block(&[])?;
         let index_at = self.out.position();
         let entries = std::mem::take(&mut self.entries);
-        for section in entries.chunks(SECTION_ENTRIES) {
+        for (number, section) in (1..).zip(entries.chunks(SECTION_ENTRIES)) {
+            let next = entries.get(number * SECTION_ENTRIES);
             self.body.clear();
-            encode_section(&mut self.body, section);
+            encode_section(
+                &mut self.body,
+                section,
+                next.map_or(index_at, |next| next.at.into()),
+            );
             self.write_section(&[])?;
         }
         let mut footer = Vec::new();
@@ -234,6 +251,7 @@ mod tests {
                     offset: Offset(offset),
                     wall: WallTime(0),
                     frame,
+                    compress: false,
                 };
                 writer.push(message, rest).unwrap();
             }
@@ -256,6 +274,7 @@ mod tests {
                     offset: Offset(offset),
                     wall: WallTime(0),
                     frame: &vec![0; bytes],
+                    compress: false,
                 };
                 writer.push(message, &[]).unwrap();
             }
@@ -279,6 +298,7 @@ mod tests {
                 offset: Offset(offset),
                 wall: WallTime(0).plus_seconds(seconds),
                 frame: b"frame",
+                compress: false,
             };
             writer.push(message, &[]).unwrap();
         }

@@ -5,7 +5,7 @@
 //! ‖ u128 trace id (with flag 1) ‖ u16 length and text of the producer's name (with flag 2) ‖ payload
 //! ```
 //!
-//! Integers are little-endian.
+//! Integers are little-endian. A compressed frame (`compressed.rs`) stands for several of these.
 
 use std::fmt;
 use std::ops::Deref;
@@ -13,6 +13,7 @@ use std::ops::Deref;
 use bytes::{Buf, BufMut, Bytes};
 
 use super::DecodeError;
+use super::compressed::{CompressedFrame, is_compressed};
 
 /// The fixed overhead of a frame, in bytes.
 pub const FRAME_HEADER_BYTES: usize = 7;
@@ -59,9 +60,26 @@ pub fn push_frame<B: BufMut>(
     out.put_slice(payload);
 }
 
-/// The frames of a block, in order. Ends after the first error.
+/// The frames of a block, in order and decompressed. Ends after the first error.
 pub fn frames(block: &Bytes) -> FrameIter {
-    FrameIter { rest: block.clone() }
+    FrameIter {
+        rest: block.clone(),
+        decompressed: Bytes::new(),
+    }
+}
+
+/// The whole length of the first frame. `None` if that is truncated or too short for a header.
+pub(super) fn frame_length(block: &[u8]) -> Option<usize> {
+    let (length, rest) = block.split_first_chunk()?;
+    let inner_bytes = u32::from_le_bytes(*length) as usize;
+    (INNER_HEADER_BYTES..=rest.len())
+        .contains(&inner_bytes)
+        .then(|| length.len() + inner_bytes)
+}
+
+/// For the first frame, which must be plain and whole.
+pub(super) fn has_transaction_id(block: &[u8]) -> bool {
+    block[FRAME_HEADER_BYTES - size_of::<u16>()..FRAME_HEADER_BYTES] != [0, 0]
 }
 
 /// One stored message: slices of the block, nothing copied.
@@ -74,7 +92,7 @@ pub struct Frame {
     /// The sender, as named by its token.
     pub producer: Option<FrameText>,
     pub payload: Bytes,
-    /// Length of the whole frame in the block.
+    /// Length of the whole frame, without compression.
     pub bytes: u32,
 }
 
@@ -100,6 +118,9 @@ impl FrameText {
         if frame.len() < bytes {
             return Err(DecodeError::Frame);
         }
+        if bytes == 0 {
+            return Ok(Self(Bytes::new()));
+        }
         let text = frame.split_to(bytes);
         std::str::from_utf8(&text).map_err(|_| DecodeError::Text)?;
         Ok(Self(text))
@@ -107,6 +128,11 @@ impl FrameText {
 
     fn detach(&mut self) {
         self.0 = Bytes::copy_from_slice(&self.0);
+    }
+
+    /// Unlike [`Self::as_str`], this does not check the text again.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
     }
 
     pub fn as_str(&self) -> &str {
@@ -132,40 +158,64 @@ impl fmt::Debug for FrameText {
 #[derive(Clone, Debug)]
 pub struct FrameIter {
     rest: Bytes,
+    /// The unread frames of a compressed frame, which come before `rest`.
+    decompressed: Bytes,
 }
 
 impl FrameIter {
     /// Bytes not read yet.
     pub fn rest_bytes(&self) -> usize {
-        self.rest.len()
+        self.decompressed.len() + self.rest.len()
     }
 
-    /// Skips a frame by its length. Returns false, and stays in place, if the frame is truncated.
-    pub(crate) fn skip_frame(&mut self) -> bool {
-        let Some((length, rest)) = self.rest.split_first_chunk::<4>() else {
-            return false;
-        };
-        let inner_bytes = u32::from_le_bytes(*length) as usize;
-        let is_whole = inner_bytes <= rest.len();
-        if is_whole {
-            self.rest.advance(4 + inner_bytes);
+    /// Skips frames by their lengths, and returns how many. Those are fewer than `count` at the end or at a
+    /// malformed frame. A compressed frame that is skipped whole is not decompressed.
+    pub(crate) fn skip_frames(&mut self, count: u32) -> u32 {
+        let mut left = count;
+        while left > 0 {
+            if self.decompressed.is_empty()
+                && let Ok(frame) = CompressedFrame::read(&self.rest)
+                && frame.frames <= left
+            {
+                left -= frame.frames;
+                self.rest.advance(frame.stored_bytes);
+                continue;
+            }
+            let Ok(plain) = self.plain() else { break };
+            let Some(bytes) = frame_length(plain) else { break };
+            plain.advance(bytes);
+            left -= 1;
         }
-        is_whole
+        count - left
+    }
+
+    /// The bytes that start with the next plain frame.
+    fn plain(&mut self) -> Result<&mut Bytes, DecodeError> {
+        if self.decompressed.is_empty() {
+            if !is_compressed(&self.rest) {
+                return Ok(&mut self.rest);
+            }
+            let frame = CompressedFrame::read(&self.rest)?;
+            self.decompressed = frame.decompress()?;
+            self.rest.advance(frame.stored_bytes);
+        }
+        Ok(&mut self.decompressed)
     }
 
     fn read(&mut self) -> Result<Frame, DecodeError> {
-        if self.rest.len() < FRAME_HEADER_BYTES {
+        let rest = self.plain()?;
+        if rest.len() < FRAME_HEADER_BYTES {
             return Err(DecodeError::Truncated);
         }
-        let inner = self.rest.get_u32_le();
+        let inner = rest.get_u32_le();
         let inner_bytes = usize::try_from(inner).map_err(|_| DecodeError::Frame)?;
         if inner_bytes < INNER_HEADER_BYTES || inner > u32::MAX - 4 {
             return Err(DecodeError::Frame);
         }
-        if self.rest.len() < inner_bytes {
+        if rest.len() < inner_bytes {
             return Err(DecodeError::Truncated);
         }
-        let mut frame = self.rest.split_to(inner_bytes);
+        let mut frame = rest.split_to(inner_bytes);
         let flags = frame.get_u8();
         if flags & !(HAS_TRACE_ID | HAS_PRODUCER) != 0 {
             return Err(DecodeError::Version { found: flags });
@@ -195,12 +245,13 @@ impl Iterator for FrameIter {
     type Item = Result<Frame, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.rest.is_empty() {
+        if self.rest_bytes() == 0 {
             return None;
         }
         let frame = self.read();
         if frame.is_err() {
             self.rest.clear();
+            self.decompressed.clear();
         }
         Some(frame)
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use laneway_core::ids::{OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
+use parking_lot::Mutex;
 
 use super::DedupKey;
 use super::purge::QueueTag;
@@ -17,6 +18,9 @@ pub(super) const ROW_BYTES: u64 = 32;
 
 /// The key's top bits select one of several hash tables, so that no single resize takes long.
 const SHARD_BITS: u32 = 7;
+
+/// The room that a shard keeps for new rows after a lookup.
+const UNINDEXED_KEPT_MAX: usize = 16;
 
 const WALL_BITS: u32 = 52;
 const OFFSET_BITS: u32 = 40;
@@ -118,7 +122,7 @@ impl PackedKey {
     }
 }
 
-const _: () = assert!(size_of::<(PackedKey, (RowValue, Option<QueueTag>))>() == 32);
+const _: () = assert!(size_of::<Entry>() == 32);
 
 impl Hash for PackedKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -149,10 +153,39 @@ impl Hasher for KeyHasher {
 
 type Table = HashMap<PackedKey, (RowValue, Option<QueueTag>), BuildHasherDefault<KeyHasher>>;
 
-/// Rows in memory: the newest of each key.
+type Entry = (PackedKey, (RowValue, Option<QueueTag>));
+
+/// Only a leader looks rows up. So new rows go to a list, and only a lookup moves them to the hash table.
+#[derive(Debug, Default)]
+struct Shard {
+    table: Table,
+    /// Oldest first.
+    unindexed: Vec<Entry>,
+}
+
+impl Shard {
+    fn index(&mut self) {
+        self.table.reserve(self.unindexed.len());
+        for (key, row) in self.unindexed.drain(..) {
+            let newest = self.table.entry(key).or_insert(row);
+            if newest.0.wall() <= row.0.wall() {
+                *newest = row;
+            }
+        }
+        self.unindexed.shrink_to(UNINDEXED_KEPT_MAX);
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        // A table is at most 7/8 full, and has one control byte per bucket.
+        self.table.capacity() as u64 * (ROW_BYTES + 1) * 8 / 7 + self.unindexed.capacity() as u64 * ROW_BYTES
+    }
+}
+
+/// Rows in memory. Of several with one key, the newest counts.
 #[derive(Debug)]
 pub(super) struct MemoryRows {
-    shards: Vec<Table>,
+    shards: Vec<Mutex<Shard>>,
+    /// The rows that were inserted, also those that a newer one has replaced.
     len: u64,
     /// At least one row names its queue.
     pub(super) has_tags: bool,
@@ -161,7 +194,7 @@ pub(super) struct MemoryRows {
 impl Default for MemoryRows {
     fn default() -> Self {
         Self {
-            shards: (0..1 << SHARD_BITS).map(|_| Table::default()).collect(),
+            shards: (0..1 << SHARD_BITS).map(|_| Mutex::default()).collect(),
             len: 0,
             has_tags: false,
         }
@@ -175,19 +208,16 @@ impl MemoryRows {
 
     pub(super) fn insert(&mut self, Row { key, value, queue }: Row) {
         self.has_tags |= queue.is_some();
-        let table = &mut self.shards[Self::shard(key)];
-        let before = table.len();
-        let newest = table.entry(PackedKey::new(key)).or_insert((value, queue));
-        if newest.0.wall() <= value.wall() {
-            *newest = (value, queue);
-        }
-        self.len += u64::try_from(table.len() - before).expect("0 or 1");
+        let shard = self.shards[Self::shard(key)].get_mut();
+        shard.unindexed.push((PackedKey::new(key), (value, queue)));
+        self.len += 1;
     }
 
     pub(super) fn get(&self, key: DedupKey) -> Option<(Offset, WallTime)> {
-        self.shards[Self::shard(key)]
-            .get(&PackedKey::new(key))
-            .map(|(value, _)| value.found())
+        let mut shard = self.shards[Self::shard(key)].lock();
+        shard.index();
+        let row = shard.table.get(&PackedKey::new(key));
+        row.map(|(value, _)| value.found())
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -199,9 +229,7 @@ impl MemoryRows {
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
-        let capacity: usize = self.shards.iter().map(HashMap::capacity).sum();
-        // A table is at most 7/8 full, and has one control byte per bucket.
-        capacity as u64 * (ROW_BYTES + 1) * 8 / 7
+        self.shards.iter().map(|shard| shard.lock().memory_bytes()).sum()
     }
 }
 
@@ -213,13 +241,17 @@ pub(super) fn each_sorted(
     for shard in 0..1 << SHARD_BITS {
         let mut rows: Vec<Row> = Vec::new();
         for part in parts {
-            rows.extend(part.shards[shard].iter().map(|(key, (value, queue))| Row {
+            let shard = part.shards[shard].lock();
+            let indexed = shard.table.iter().map(|(key, row)| (*key, *row));
+            let all = indexed.chain(shard.unindexed.iter().copied());
+            rows.extend(all.map(|(key, (value, queue))| Row {
                 key: key.key(),
-                value: *value,
-                queue: *queue,
+                value,
+                queue,
             }));
         }
-        rows.sort_unstable_by_key(|row| (row.key, row.value.wall()));
+        // Stable, because the last of the rows with one time is the newest.
+        rows.sort_by_key(|row| (row.key, row.value.wall()));
         let mut rows = rows.into_iter().peekable();
         while let Some(row) = rows.next() {
             if rows.peek().is_none_or(|next| next.key != row.key) {

@@ -118,7 +118,7 @@ impl PayloadStore {
     /// corrupt bytes a valid checksum.
     pub(super) fn verify(&self, extents: &[(LaneId, Extent)]) -> Result<(), PayloadError> {
         let in_wal = extents.iter().filter_map(|(_, extent)| match extent.file {
-            FileId::Segment(segment) => Some((segment, extent.run.at, extent.run.bytes)),
+            FileId::Segment(segment) => Some((segment, extent.run.at, self.stored_bytes_max(extent))),
             FileId::Backlog(_) => None,
         });
         Ok(self.shared.wal.verify_ranges(&in_wal.collect::<Vec<_>>())?)
@@ -196,7 +196,10 @@ impl PayloadStore {
 
     /// Fails if a copy of these files' live bytes cannot fit. Trying would fill the disk on every call.
     fn check_room(&self, slots: &[FileSlot]) -> Result<(), PayloadError> {
-        let live: u64 = slots.iter().map(|slot| self.index().file(*slot).live).sum();
+        let live: u64 = slots
+            .iter()
+            .map(|slot| self.index().file(*slot).live_on_disk())
+            .sum();
         let shared = &self.shared;
         if shared.vfs.free_bytes(&shared.dir).is_ok_and(|free| free < live) {
             return Err(sealed::FileError::io(&shared.dir, std::io::ErrorKind::StorageFull.into()).into());
@@ -409,7 +412,7 @@ impl<'a> Copier<'a> {
         writer: &mut BacklogWriter,
     ) -> Result<(), PayloadError> {
         let source = self.recent.read(self.store, extent)?;
-        let frame = &mut self.frame;
+        let (frame, compress) = (&mut self.frame, source.is_compressed());
         let mut written = Ok(());
         source.messages(lane, extent, &mut |(offset, wall, message)| {
             frame.clear();
@@ -424,6 +427,7 @@ impl<'a> Copier<'a> {
                 offset,
                 wall,
                 frame,
+                compress,
             };
             written = writer.push(start, &message.payload);
             written.is_ok()
@@ -468,7 +472,7 @@ fn choose_inputs(
         if file.live.saturating_mul(2) < file.bytes && file.bytes >= REWRITTEN_BYTES_MIN {
             mostly_dead.push((number, slot, file.live, file.spilled));
         } else if !file.spilled
-            && file.bytes < file_bytes_max / SMALL_FILE_DIVISOR
+            && file.bytes.max(file.live) < file_bytes_max / SMALL_FILE_DIVISOR
             && cold_runs(slot) < LOADED_RUNS_MAX / SMALL_FILE_DIVISOR
         {
             small.push((number, slot, file.live, false));

@@ -57,6 +57,13 @@ pub(crate) struct DataFile {
     pub(crate) held: bool,
 }
 
+impl DataFile {
+    /// For a backlog file. Its live bytes are plain ones, so they may exceed its size.
+    pub(crate) fn live_on_disk(&self) -> u64 {
+        self.live.min(self.bytes)
+    }
+}
+
 /// The location of a pinned message below its lane's head.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pin {

@@ -293,7 +293,7 @@ fn stats(index: &Index) -> PayloadStats {
             FileId::Backlog(_) => {
                 stats.backlog_files += 1;
                 stats.backlog_bytes += file.bytes;
-                stats.backlog_live_bytes += file.live;
+                stats.backlog_live_bytes += file.live_on_disk();
             }
         }
     }

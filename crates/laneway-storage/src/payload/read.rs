@@ -19,7 +19,7 @@ use super::runs::Run;
 use super::spill::{Limit, Spilled};
 use super::{PayloadError, PayloadStore, StoredHeader, StoredMessage};
 use crate::backlog::{BacklogFile, Block};
-use crate::codec::{Frame, frames};
+use crate::codec::{Frame, frames, is_compressed};
 use crate::sealed::FileError;
 use crate::wal::LargeBlock;
 
@@ -150,15 +150,16 @@ impl PayloadStore {
                 let FileId::Segment(segment) = extent.file else {
                     return None;
                 };
-                let run = &extent.run;
+                let (at, bytes) = (u64::from(extent.run.at), self.stored_bytes_max(&extent));
                 // This needs no check for moves, because a recycled segment gets a new id.
-                let bytes = self
-                    .shared
-                    .wal
-                    .read_at_cached(segment, u64::from(run.at), run.bytes)?;
-                Source::Log(segment, bytes)
+                let source = Source::Log(segment, self.shared.wal.read_at_cached(segment, at, bytes)?);
+                let before = collector.found.len();
+                source
                     .messages(lane, &extent, &mut |found| collector.take(found))
                     .ok()?;
+                if source.is_compressed() {
+                    detach(&mut collector.found[before..], extent.run.bytes);
+                }
                 if collector.stopped {
                     break;
                 }
@@ -399,7 +400,7 @@ fn detach(found: &mut [Found], run_bytes: u32) {
 }
 
 fn wanted_bytes(frame: &Frame) -> u64 {
-    u64::try_from(frame.transaction_id.len() + frame.payload.len()).expect("a length fits u64")
+    u64::try_from(frame.transaction_id.as_bytes().len() + frame.payload.len()).expect("a length fits u64")
 }
 
 /// Collects the messages of one attempt, within a budget.
@@ -448,6 +449,14 @@ pub(super) enum Source {
 }
 
 impl Source {
+    pub(super) fn is_compressed(&self) -> bool {
+        match self {
+            Self::Log(_, bytes) => is_compressed(bytes),
+            Self::Pieces(..) => false,
+            Self::Block(_, block) => block.is_compressed(),
+        }
+    }
+
     /// Calls `take` with each message of `extent` in order, until it returns `false`.
     pub(super) fn messages(
         &self,
@@ -477,8 +486,8 @@ fn log_messages(
         offset: run.first(),
     };
     let mut frames = frames(bytes);
-    for _ in 0..run.skip() {
-        frames.next().and_then(Result::ok).ok_or_else(damaged)?;
+    if frames.skip_frames(run.skip()) < run.skip() {
+        return Err(damaged());
     }
     for ahead in 0..run.count {
         let frame = frames.next().and_then(Result::ok).ok_or_else(damaged)?;

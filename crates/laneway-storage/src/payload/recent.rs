@@ -39,20 +39,23 @@ impl RecentBlocks {
 
     /// Returns the stored bytes of an extent's whole run.
     pub(super) fn read(&mut self, store: &PayloadStore, extent: &Extent) -> Result<Source, PayloadError> {
-        let (at, bytes) = (u64::from(extent.run.at), extent.run.bytes);
+        let (at, bytes) = (u64::from(extent.run.at), store.stored_bytes_max(extent));
         if let FileId::Segment(segment) = extent.file
             && let Some(block) = store.shared.wal.large_block(segment, extent.run.at, bytes)?
         {
             return Ok(Source::Pieces(segment, block));
         }
         let found = self.blocks.iter().rposition(|block| {
-            block.file == extent.file && block.range.start <= at && at + u64::from(bytes) <= block.range.end
+            let Range { start, end } = block.range;
+            // A compressed block is followed by others within its plain length.
+            let is_within = matches!(block.source, Source::Log(..)) && start < at;
+            block.file == extent.file && (start == at || is_within) && at + u64::from(bytes) <= end
         });
         let block = match found.and_then(|found| self.blocks.remove(found)) {
             Some(block) => block,
             None => {
                 self.evict();
-                load(store, extent)?
+                load(store, extent, bytes)?
             }
         };
         let source = match &block.source {
@@ -71,8 +74,18 @@ impl RecentBlocks {
     }
 }
 
-fn load(store: &PayloadStore, extent: &Extent) -> Result<Loaded, PayloadError> {
-    let (at, bytes) = (u64::from(extent.run.at), extent.run.bytes);
+impl PayloadStore {
+    /// How many bytes to read for an extent's run, whose own length is the plain one.
+    pub(super) fn stored_bytes_max(&self, Extent { run, file, .. }: &Extent) -> u32 {
+        match *file {
+            FileId::Segment(segment) => self.shared.wal.stored_bytes_max(segment, run.at, run.bytes),
+            FileId::Backlog(_) => run.bytes,
+        }
+    }
+}
+
+fn load(store: &PayloadStore, extent: &Extent, bytes: u32) -> Result<Loaded, PayloadError> {
+    let at = u64::from(extent.run.at);
     let (range, source) = match extent.file {
         FileId::Segment(segment) => {
             let (start, body) = store.shared.wal.read_around(segment, at, bytes)?;

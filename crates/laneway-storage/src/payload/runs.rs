@@ -42,7 +42,7 @@ pub(crate) struct Run {
     pub(crate) count: u32,
     /// Position of the stored bytes in the file.
     pub(crate) at: u32,
-    /// Stored bytes, those of skipped messages included.
+    /// Stored bytes without compression, those of skipped messages included.
     pub(crate) bytes: u32,
     pub(crate) file: FileSlot,
 }

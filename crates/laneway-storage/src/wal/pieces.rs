@@ -14,10 +14,7 @@ use super::log::Segment;
 use super::roll::position;
 use super::shared::read_range;
 use super::{Wal, WalError};
-use crate::codec::frames;
-
-/// Smaller blocks are read whole.
-const LARGE_BLOCK_BYTES_MIN: u32 = 1 << 20;
+use crate::codec::{LARGE_BLOCK_BYTES_MIN, frames};
 
 /// Only a piece of a single frame is larger.
 const PIECE_BYTES: u32 = 256 << 10;
@@ -86,10 +83,8 @@ fn split(segment: &Segment, mut at: u32, end: u32) -> Result<Vec<Piece>, WalErro
     let mut pieces = Vec::new();
     while at < end {
         let chunk = read_range(segment, at, PIECE_BYTES.min(end - at))?;
-        let (mut rest, mut count) = (frames(&chunk), 0);
-        while rest.skip_frame() {
-            count += 1;
-        }
+        let mut rest = frames(&chunk);
+        let count = rest.skip_frames(u32::MAX);
         let (bytes, crc) = if count > 0 {
             let whole = &chunk[..chunk.len() - rest.rest_bytes()];
             (position(whole.len()), crc32fast::hash(whole))

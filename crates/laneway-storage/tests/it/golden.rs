@@ -30,13 +30,18 @@ fn golden_path(name: &str) -> PathBuf {
 
 /// Compares `bytes` with the golden file of that name, and returns the file's.
 pub(crate) fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
+    let kept = read_golden(name, bytes);
+    assert!(kept == bytes, "{name} is no longer what is written");
+    kept
+}
+
+/// Returns the golden file without comparing it, for bytes that depend on the version of zstd.
+pub(crate) fn read_golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = golden_path(name);
     if std::env::var_os("LANEWAY_BLESS").is_some() && !path.exists() {
         std::fs::write(&path, bytes).unwrap();
     }
-    let kept = std::fs::read(&path).unwrap_or_else(|error| panic!("{name}: {error}; see LANEWAY_BLESS"));
-    assert!(kept == bytes, "{name} is no longer what is written");
-    kept
+    std::fs::read(&path).unwrap_or_else(|error| panic!("{name}: {error}; see LANEWAY_BLESS"))
 }
 
 /// Stores and applies the creation of queue `q` and `command`. Returns the catalog that its stored rows give.

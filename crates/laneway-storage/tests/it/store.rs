@@ -5,6 +5,7 @@
 
 mod checkpoint;
 mod cold;
+mod compressed;
 mod crash;
 mod damage;
 mod dedup;

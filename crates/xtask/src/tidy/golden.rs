@@ -11,7 +11,9 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 119] = [
+const FILES: [&str; 121] = [
+    "backlog-compressed-1.bin",
+    "compressed-block-1.bin",
     "drop-key-packs-entry-1.bin",
     "backlog-v1.bin",
     "backup-v1.bin",

@@ -6,22 +6,26 @@
 //!           ‖ u16 bytes ‖ group ‖ u32 lanes ‖ lanes
 //! lane:     u64 id ‖ u16 bytes ‖ name ‖ u64 first offset ‖ u64 last offset ‖ u32 attempt
 //!           ‖ u32 records ‖ records
-//! record:   u64 first offset ‖ i64 µs of its push ‖ u32 messages ‖ u8 0 (not packed) ‖ u32 bytes ‖ messages
+//! record:   u64 first offset ‖ i64 µs of its push ‖ u32 messages ‖ u8 codec ‖ u32 bytes ‖ messages
 //! message:  u32 bytes ‖ u8 flags ‖ 16 bytes of id ‖ [16 bytes of trace id]
 //!           ‖ u16 bytes ‖ transaction id ‖ [u16 bytes ‖ producer] ‖ payload
 //! ```
 //!
 //! All integers are little-endian; ids are in the order of their text. A record has messages of one push,
-//! without a gap.
+//! without a gap. With codec 1 they are one zstd frame, and with 0 they are plain.
 
 use bytes::{BufMut, Bytes};
 use laneway_core::ids::LeaseId;
-use laneway_node::{Conflation, PoppedLane, PoppedMessage};
+use laneway_node::{COMPRESSED_INPUT_BYTES_MAX, Conflation, PoppedLane, PoppedMessage, compress};
 
 use super::encode::{INLINE_BYTES_MAX, own_keys};
 
 /// `Content-Type` of the answer.
 pub(super) const CONTENT_TYPE: &str = "application/x-queen-pop";
+
+/// The codecs of a record.
+const PLAIN: u8 = 0;
+const ZSTD: u8 = 1;
 
 /// Flag of a message with a trace id.
 const HAS_TRACE_ID: u8 = 1;
@@ -73,8 +77,17 @@ impl Writer {
 
     fn lane(&mut self, lane: &PoppedLane) {
         let offset = |message: Option<&PoppedMessage>| message.map_or(0, |message| message.offset.0);
+        let mut bytes = 0;
+        // A record that has several messages is short enough to compress.
         let follows = |one: &PoppedMessage, next: &PoppedMessage| {
-            one.created == next.created && one.offset.plus(1) == next.offset
+            bytes += size(one);
+            let follows = one.created == next.created
+                && one.offset.plus(1) == next.offset
+                && bytes + size(next) <= COMPRESSED_INPUT_BYTES_MAX;
+            if !follows {
+                bytes = 0;
+            }
+            follows
         };
         let records: Vec<&[PoppedMessage]> = lane.messages.chunk_by(follows).collect();
         self.bytes.put_u64_le(lane.lane.0);
@@ -84,28 +97,40 @@ impl Writer {
         self.bytes.put_u32_le(lane.attempt);
         self.bytes.put_u32_le(length(records.len()));
         for record in records {
-            let first = &record[0];
-            let bytes: usize = record
-                .iter()
-                .map(|message| size_of::<u32>() + size(message))
-                .sum();
-            self.bytes.put_u64_le(first.offset.0);
-            self.bytes
-                .put_i64_le(i64::try_from(first.created.0).unwrap_or(i64::MAX));
-            self.bytes.put_u32_le(length(record.len()));
-            self.bytes.put_u8(0);
-            self.bytes.put_u32_le(length(bytes));
-            for message in record {
-                self.message(message);
-            }
+            self.record(record);
         }
     }
 
-    fn message(&mut self, message: &PoppedMessage) {
+    fn record(&mut self, record: &[PoppedMessage]) {
+        let (first, bytes) = (&record[0], record.iter().map(size).sum());
+        self.bytes.put_u64_le(first.offset.0);
+        self.bytes
+            .put_i64_le(i64::try_from(first.created.0).unwrap_or(i64::MAX));
+        self.bytes.put_u32_le(length(record.len()));
+        let codec_at = self.bytes.len();
+        self.bytes.put_u8(PLAIN);
+        self.bytes.put_u32_le(length(bytes));
+        if let [message] = record {
+            return self.message(message, message.payload.len() <= INLINE_BYTES_MAX);
+        }
+        let start = self.bytes.len();
+        self.bytes.reserve(bytes);
+        for message in record {
+            self.message(message, true);
+        }
+        if let Some(zstd) = compress(&self.bytes[start..]) {
+            self.bytes.truncate(codec_at);
+            self.bytes.put_u8(ZSTD);
+            self.bytes.put_u32_le(length(zstd.len()));
+            self.bytes.put_slice(&zstd);
+        }
+    }
+
+    fn message(&mut self, message: &PoppedMessage, copies_payload: bool) {
         let has_trace_id = message.trace_id.map_or(0, |_| HAS_TRACE_ID);
         let producer = message.annotations().producer;
         let has_producer = producer.map_or(0, |_| HAS_PRODUCER);
-        self.bytes.put_u32_le(length(size(message)));
+        self.bytes.put_u32_le(length(size(message) - size_of::<u32>()));
         self.bytes.put_u8(has_trace_id | has_producer);
         self.bytes.put_u128(message.id.0);
         if let Some(trace_id) = message.trace_id {
@@ -115,7 +140,7 @@ impl Writer {
         if let Some(producer) = producer {
             self.text(producer);
         }
-        if message.payload.len() <= INLINE_BYTES_MAX {
+        if copies_payload {
             self.bytes.put_slice(&message.payload);
         } else {
             self.pieces.push(std::mem::take(&mut self.bytes).into());
@@ -124,7 +149,7 @@ impl Writer {
     }
 }
 
-/// Bytes of a message behind its length.
+/// Bytes of a message, with its length.
 fn size(message: &PoppedMessage) -> usize {
     let trace_id = message.trace_id.map_or(0, |_| size_of::<u128>());
     let producer = message
@@ -132,5 +157,5 @@ fn size(message: &PoppedMessage) -> usize {
         .producer
         .map_or(0, |name| size_of::<u16>() + name.len());
     let ids = size_of::<u128>() + size_of::<u16>() + message.transaction_id.len();
-    size_of::<u8>() + ids + trace_id + producer + message.payload.len()
+    size_of::<u32>() + size_of::<u8>() + ids + trace_id + producer + message.payload.len()
 }

@@ -115,7 +115,7 @@ fn of_route(
     let is_message_queue = parts.uri.path().contains("/v1/queues/");
     let message_queue = queue.as_deref().filter(|_| is_message_queue).map(named);
     let mut text = received.bytes.clone();
-    if binary::is_binary(&parts.headers) {
+    if binary::is_binary(&parts.headers, &received.bytes) {
         let read = if kind == Ack {
             binary::transaction
         } else {

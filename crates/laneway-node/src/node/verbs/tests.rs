@@ -13,6 +13,8 @@ use super::*;
 use crate::NodeConfig;
 use crate::api::{ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
 use crate::lanes::pop::{Claim, Delivered};
+use crate::lanes::push::PushLanes;
+use crate::routing::parts::Part;
 use crate::routing::wire::*;
 use crate::routing::{AskError, AtNode, Body};
 use crate::test_util::TestCluster;
@@ -84,6 +86,19 @@ fn push_survives_and_its_payload_is_shared() {
     let (verb, group, _, rest) = open_request(joined(pieces)).unwrap();
     assert_eq!((verb, group), (PushAsk::NUMBER, PartitionId(3)));
     assert_eq!(decode_request::<PushAsk, _>(rest).unwrap().block, block);
+}
+
+#[test]
+fn push_to_several_lanes_survives_only_whole() {
+    let pushes = [push(), push()];
+    let sent = joined(encode_request(PartitionId(3), PushAsk::call(pushes.iter())));
+    let (.., request) = open_request(sent.clone()).unwrap();
+    let received = decode_request::<PushLanes, _>(request.clone()).unwrap();
+    assert_eq!(joined(encode_request(PartitionId(3), received)), sent);
+    let longer = Bytes::from([&request, &b"x"[..]].concat());
+    for changed in (0..request.len()).map(|end| request.slice(..end)).chain([longer]) {
+        assert!(decode_request::<PushLanes, _>(changed).is_err());
+    }
 }
 
 #[test]

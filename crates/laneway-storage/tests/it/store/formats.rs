@@ -16,7 +16,7 @@ use super::world::{OPTIONS, Op, World};
 use crate::golden::golden;
 
 /// The only file with that ending.
-fn file(vfs: &SimVfs, dir: &str, ending: &str) -> Vec<u8> {
+pub(super) fn file(vfs: &SimVfs, dir: &str, ending: &str) -> Vec<u8> {
     let names = vfs.list(Path::new(dir)).unwrap();
     let name = names.iter().find(|name| name.ends_with(ending)).unwrap();
     vfs.read(&Path::new(dir).join(name)).unwrap()

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_core::time::WallTime;
 use laneway_storage::checkpoint::{CheckpointError, CheckpointStore, CheckpointWriter};
-use laneway_storage::codec::push_frame;
+use laneway_storage::codec::{compress_block, push_frame};
 use laneway_storage::payload::{PayloadError, PayloadOptions, PayloadStore, StoredMessage, WalBlock};
 use laneway_storage::rows::{RowStore, SledRowStore, VfsRowStore};
 use laneway_storage::snapshot::OutgoingSnapshot;
@@ -57,6 +57,8 @@ const WAL_OPTIONS: WalOptions = WalOptions {
 pub(crate) enum Op {
     /// Messages of these sizes.
     Push { lane: u8, sizes: Vec<u16> },
+    /// The same, compressed if that is worthwhile.
+    PushCompressed { lane: u8, sizes: Vec<u16> },
     /// Deletes so many messages at the head.
     Trim { lane: u8, count: u8 },
     /// Pins the message so far behind the head, if it is there.
@@ -112,9 +114,16 @@ impl Twin {
 
     /// The body of an entry: it depends on nothing but its index and sizes.
     pub(crate) fn body(index: u64, op: &Op) -> Bytes {
+        let frames = Self::frames(index, op);
+        let compressed = matches!(op, Op::PushCompressed { .. }).then(|| compress_block(&frames));
+        [&b"head"[..], &compressed.flatten().unwrap_or(frames)]
+            .concat()
+            .into()
+    }
+
+    fn frames(index: u64, op: &Op) -> Bytes {
         let mut body = BytesMut::new();
-        body.put_slice(b"head");
-        if let Op::Push { sizes, .. } = op {
+        if let Op::Push { sizes, .. } | Op::PushCompressed { sizes, .. } = op {
             for (at, bytes) in sizes.iter().enumerate() {
                 let id = if at % 3 == 2 {
                     String::new()
@@ -138,7 +147,7 @@ impl Twin {
         let index = self.applied;
         self.applied += 1;
         match op {
-            Op::Push { lane, sizes } if !sizes.is_empty() => {
+            Op::Push { lane, sizes } | Op::PushCompressed { lane, sizes } if !sizes.is_empty() => {
                 let id = self.lane_id(*lane);
                 let lane = self.lanes.entry(id).or_default();
                 let first = lane.tail();
@@ -154,13 +163,13 @@ impl Twin {
                 if let Some((store, block)) = store {
                     let block = WalBlock {
                         at: block.at + 4,
-                        bytes: block.bytes - 4,
+                        bytes: Self::frames(index, op).len() as u32,
                         ..block
                     };
                     store.stored(id, Offset(first), sizes.len() as u32, wall(index), block);
                 }
             }
-            Op::Push { .. } => {}
+            Op::Push { .. } | Op::PushCompressed { .. } => {}
             Op::Trim { lane, count } => {
                 let id = self.lane_id(*lane);
                 let Some(lane) = self.lanes.get_mut(&id) else {
@@ -512,10 +521,15 @@ impl World {
         if let Ok(rows) = self.rows.range(&[], &[0xff; 20], usize::MAX) {
             assert_eq!(stats.runs_in_rows, rows.len() as u64);
         }
-        assert_eq!(
+        let (live, retained) = (
             stats.wal_live_bytes + stats.backlog_live_bytes,
-            self.store.retained_bytes_total()
+            self.store.retained_bytes_total(),
         );
+        if self.ops.iter().any(|op| matches!(op, Op::PushCompressed { .. })) {
+            assert!(live <= retained && stats.backlog_live_bytes <= stats.backlog_bytes);
+        } else {
+            assert_eq!(live, retained);
+        }
     }
 
     fn expected(&self, id: LaneId, lane: &Lane, range: std::ops::Range<u64>) -> Vec<StoredMessage> {

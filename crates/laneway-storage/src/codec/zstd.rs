@@ -1,0 +1,46 @@
+//! zstd for short inputs. A context costs more to create than a batch to compress, so a few are kept.
+
+use parking_lot::Mutex;
+use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
+
+/// The fastest level that also codes single bytes, which ids and numbers need.
+const LEVEL: i32 = 1;
+
+/// Longest input of [`compress`]. It bounds a context's memory, and the work to read one message of a batch.
+pub const COMPRESSED_INPUT_BYTES_MAX: usize = 64 << 10;
+
+/// Shorter input saves too little.
+const INPUT_BYTES_MIN: usize = 1 << 10;
+
+const IDLE_CONTEXTS_MAX: usize = 4;
+
+static COMPRESSORS: Mutex<Vec<CCtx<'static>>> = Mutex::new(Vec::new());
+static DECOMPRESSORS: Mutex<Vec<DCtx<'static>>> = Mutex::new(Vec::new());
+
+fn with_context<C, T>(idle: &Mutex<Vec<C>>, create: fn() -> C, work: impl FnOnce(&mut C) -> T) -> T {
+    let context = idle.lock().pop();
+    let mut context = context.unwrap_or_else(create);
+    let output = work(&mut context);
+    let mut idle = idle.lock();
+    if idle.len() < IDLE_CONTEXTS_MAX {
+        idle.push(context);
+    }
+    output
+}
+
+/// One zstd frame. `None` if `plain` is too short or too long, or would shrink by less than an eighth.
+pub fn compress(plain: &[u8]) -> Option<Vec<u8>> {
+    if !(INPUT_BYTES_MIN..=COMPRESSED_INPUT_BYTES_MAX).contains(&plain.len()) {
+        return None;
+    }
+    let mut out = Vec::with_capacity(compress_bound(plain.len()));
+    let compress = |context: &mut CCtx<'_>| context.compress(&mut out, plain, LEVEL);
+    let bytes = with_context(&COMPRESSORS, CCtx::create, compress).ok()?;
+    (bytes <= plain.len() - plain.len() / 8).then_some(out)
+}
+
+/// Returns false unless `compressed` is valid and fills `out` exactly.
+pub fn decompress(compressed: &[u8], out: &mut [u8]) -> bool {
+    let decompress = |context: &mut DCtx<'_>| context.decompress(out, compressed);
+    with_context(&DECOMPRESSORS, DCtx::create, decompress) == Ok(out.len())
+}
