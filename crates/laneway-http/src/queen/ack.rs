@@ -40,7 +40,7 @@ pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response
     answer(&gateway, request, counts).await
 }
 
-/// Whether the body has `"answer":"counts"`. Most have no such key, which a search finds faster than a parser.
+/// Whether the body has `"answer":"counts"`. A search spares most bodies the second parse.
 fn wants_counts(body: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct Wanted<'a> {

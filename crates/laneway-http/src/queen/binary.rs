@@ -44,7 +44,7 @@ const IDS: u8 = 4;
 /// The messages of each group are one zstd frame.
 const FRAMES: u8 = 8;
 
-/// Whether a body is in a binary form. Queen ignores the type, and some of its tools label every body as JSON.
+/// Whether a body is in a binary form. Some of Queen's tools label every body as JSON.
 pub(crate) fn is_binary(headers: &HeaderMap, body: &[u8]) -> bool {
     let value = headers
         .get(header::CONTENT_TYPE)

@@ -369,9 +369,9 @@ impl Lanes {
             .collect())
     }
 
-    /// Goes on with a part whose first attempt, made at `started`, has not stored it. After an unknown outcome
-    /// it is sent again under the same key, so it is stored once and gets the first attempt's reply. The
-    /// gateway must do this, because the published clients retry only whole requests, never items.
+    /// Goes on with a part whose first attempt, made at `started`, has not stored it. After an unknown
+    /// outcome it is sent again under the same key, so it is stored once and gets the first attempt's reply.
+    /// The gateway must do this, because the published clients retry only whole requests, never items.
     async fn retry_part(
         &self,
         push: &PartPush<'_>,

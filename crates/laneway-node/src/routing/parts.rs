@@ -8,9 +8,10 @@ use laneway_core::ids::Slot;
 use super::{AtLeader, Route, Router, Verb};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 
-/// A call takes no more parts once it has this many, or this many bytes of payloads.
-const CALL_PARTS_MAX: usize = 256;
-const CALL_BYTES_MAX: usize = 1 << 20;
+/// The most parts of one call, and the most bytes of their payloads. A peer starts calls of that size in the
+/// order of their arrival, which keeps a pop behind the acks that came with it.
+const CALL_PARTS_MAX: usize = 128;
+const CALL_BYTES_MAX: usize = 32 << 10;
 
 /// The response to one part.
 pub(crate) type PartResult<P> = Result<<P as AtLeader>::Answer, RequestError>;

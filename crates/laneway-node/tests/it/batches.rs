@@ -158,7 +158,7 @@ async fn compressed_batch_and_its_dead_letter_survive_evacuation_a_split_and_res
     };
     let dead = cluster.node(1).dead_letters(filter).await.unwrap();
     assert_eq!(dead.len(), 1);
-    assert_eq!(dead[0].message.as_ref().unwrap().payload, order(0));
+    assert_eq!(dead[0].message.payload, order(0));
     assert_eq!(
         drain(cluster.node(1), 130).await,
         Vec::from_iter((1..500).map(order))

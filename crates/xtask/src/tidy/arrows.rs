@@ -182,7 +182,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("tokio-postgres", &["laneway-outbox"]),
     ("schemars", &["laneway-wire"]),
     ("turmoil", &["laneway-sim"]),
-    ("zstd", &["laneway-archive", "laneway-http"]),
+    ("zstd", &["laneway-archive", "laneway-http", "laneway-storage"]),
 ];
 
 /// Crates whose whole list of outside dependencies is fixed: pure data, pure machines, and the rig, which

@@ -141,9 +141,9 @@ impl Writer {
     }
 
     fn message<const TRACED: bool>(&mut self, message: &PoppedMessage, created: &str, lane: &[u8]) {
-        self.text("{\"id\":");
-        self.string(&message.id.text());
-        self.text(",\"transactionId\":");
+        self.text("{\"id\":\"");
+        self.text(&message.id.text());
+        self.text("\",\"transactionId\":");
         self.string(&message.transaction_id);
         self.text(",\"traceId\":");
         match message.trace_id {

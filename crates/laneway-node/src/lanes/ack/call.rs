@@ -22,6 +22,9 @@ use crate::routing::parts::{Part, PartResult, unless_leaderless};
 /// lanes.
 const REQUEST_ERROR_BYTES_MAX: usize = 1_024;
 
+/// The encoded size of an [`AckPart`] without its texts.
+const ITEM_BYTES: usize = 3;
+
 /// Asks a partition's leader to apply the acks of one lane, group and lease.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AckTarget {
@@ -184,7 +187,7 @@ impl Part for AckTarget {
 
     fn payload_bytes(&self) -> usize {
         let bytes = |item: &AckPart| item.transaction_id.len() + item.error.as_deref().map_or(0, str::len);
-        self.items.iter().map(bytes).sum()
+        self.items.iter().map(|item| ITEM_BYTES + bytes(item)).sum()
     }
 
     fn call<'a>(parts: impl ExactSizeIterator<Item = &'a Self>) -> AckTargets {

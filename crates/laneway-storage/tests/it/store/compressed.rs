@@ -68,11 +68,11 @@ fn compressed_block_is_golden() {
 
 #[test]
 fn summary_has_the_plain_length_and_misses_no_id() {
-    let ids: [(fn(usize) -> String, bool); 2] = [
-        (|_| String::new(), false),
-        (|n| if n == 1_999 { "last" } else { "" }.to_owned(), true),
+    let ids: [fn(usize) -> String; 2] = [
+        |_| String::new(),
+        |n| if n == 1_999 { "last" } else { "" }.to_owned(),
     ];
-    for (id, may_have_ids) in ids {
+    for (id, may_have_ids) in ids.into_iter().zip([false, true]) {
         let plain = orders(2_000, id);
         let expected = BlockSummary {
             plain_bytes: plain.len(),
