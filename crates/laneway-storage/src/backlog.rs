@@ -8,7 +8,9 @@
 //!          body: varint lane ‖ varint first offset ‖ varint n
 //!                ‖ n × (varint messages ‖ varint wall time delta) ‖ frames
 //! index    sections, framed like blocks; body: varint n ‖ n × entry (see `backlog/index.rs`)
+//! savings  only if a block is compressed: a section; body: u64 bytes that compression saved
 //! footer   u64 index position ‖ u64 blocks ‖ u64 messages ‖ u32 CRC of (file number ‖ those three) ‖ "lbWL"
+//!          ("lbWZ" if the file has savings)
 //! ```
 //!
 //! Integers are little-endian. Blocks are contiguous, and sorted by lane and offset like their index entries.
@@ -39,6 +41,7 @@ pub(crate) const BACKLOG_ENDING: &str = ".backlog";
 
 const MAGIC: &[u8; 4] = b"LWbl";
 const FOOTER_MAGIC: &[u8; 4] = b"lbWL";
+const FOOTER_MAGIC_WITH_SAVINGS: &[u8; 4] = b"lbWZ";
 const VERSION: u8 = 1;
 
 pub(crate) const FORMAT: Format = Format {
@@ -64,6 +67,8 @@ const FOOTER_BYTES: u64 = 32;
 /// Bytes before the body of a block or index section.
 const SECTION_HEADER_BYTES: u64 = 8;
 
+const SAVINGS_BYTES: u64 = SECTION_HEADER_BYTES + 8;
+
 /// A longer index section is treated as corrupt.
 const INDEX_SECTION_BYTES_MAX: u32 = 1 << 20;
 
@@ -82,6 +87,14 @@ pub(crate) struct Fingerprint {
     crc: [u8; 4],
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FileSize {
+    /// On disk.
+    pub(crate) bytes: u64,
+    /// Without compression.
+    pub(crate) plain_bytes: u64,
+}
+
 /// An open backlog file.
 #[derive(Clone, Debug)]
 pub(crate) struct BacklogFile {
@@ -92,8 +105,11 @@ pub(crate) struct BacklogFile {
     pub(crate) replaces: Vec<u64>,
     /// Length of the file.
     pub(crate) bytes: u64,
+    /// Its length without compression.
+    pub(crate) plain_bytes: u64,
     blocks_at: u64,
     index_at: u64,
+    index_end: u64,
     pub(crate) blocks: u64,
     pub(crate) messages: u64,
 }
@@ -149,24 +165,31 @@ impl BacklogFile {
         let (index_at, blocks, messages) =
             decode_footer(&footer, number).map_err(|_| damaged(footer_at, "the footer is malformed"))?;
         let blocks_at = HEADER_FIXED_BYTES + u64::from(body_bytes) + 4;
-        if index_at < blocks_at || index_at > footer_at {
+        let has_savings = footer.ends_with(FOOTER_MAGIC_WITH_SAVINGS);
+        let index_end = footer_at.saturating_sub(if has_savings { SAVINGS_BYTES } else { 0 });
+        if index_at < blocks_at || index_at > index_end {
             return Err(damaged(footer_at, "the index lies outside the file"));
         }
-        let path = path.to_owned();
-        Ok((
-            partition,
-            Self {
-                number,
-                path,
-                file,
-                replaces,
-                bytes,
-                blocks_at,
-                index_at,
-                blocks,
-                messages,
-            },
-        ))
+        let mut found = Self {
+            number,
+            path: path.to_owned(),
+            file,
+            replaces,
+            bytes,
+            plain_bytes: bytes,
+            blocks_at,
+            index_at,
+            index_end,
+            blocks,
+            messages,
+        };
+        if has_savings {
+            let savings = found.section(index_end, SAVINGS_BYTES, "a section's checksum does not match")?;
+            let saved = Cursor::new(&savings).u64();
+            found.plain_bytes =
+                bytes.saturating_add(saved.map_err(|_| damaged(index_end, "a section is too short"))?);
+        }
+        Ok((partition, found))
     }
 
     pub(crate) fn fingerprint(&self) -> Result<Fingerprint, FileError> {
@@ -266,7 +289,9 @@ fn decode_footer(footer: &[u8], number: u64) -> Result<(u64, u64, u64), Malforme
     let mut cursor = Cursor::new(footer);
     let fields = (cursor.u64()?, cursor.u64()?, cursor.u64()?);
     let crc = cursor.u32()?;
-    if cursor.take(4)? != FOOTER_MAGIC || crc != crc_at(number, 0, &footer[..24]) {
+    let magic = cursor.take(4)?;
+    if magic != FOOTER_MAGIC && magic != FOOTER_MAGIC_WITH_SAVINGS || crc != crc_at(number, 0, &footer[..24])
+    {
         return Err(Malformed);
     }
     Ok(fields)

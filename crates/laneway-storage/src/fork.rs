@@ -73,7 +73,12 @@ impl Fork<'_> {
     ) -> Result<(), CheckpointError> {
         let (store, _) = CheckpointStore::open(Arc::clone(vfs), dir.to_owned(), self.child)?;
         let mut checkpoint = store.begin(true)?;
+        let mut last = None;
         for (key, row) in rows {
+            debug_assert!(
+                last.replace(key) < Some(key),
+                "a merge of deltas needs sorted rows"
+            );
             checkpoint.row(&codec::encode(&key), Some(&codec::encode(&row)))?;
         }
         self.payloads.share(dir, &mut checkpoint)?;

@@ -28,6 +28,7 @@ mod runs;
 mod scrub;
 mod spill;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -37,7 +38,7 @@ use bytes::Bytes;
 use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_core::time::WallTime;
 
-use crate::backlog::{BACKLOG_ENDING, BacklogFile};
+use crate::backlog::{BACKLOG_ENDING, BacklogFile, FileSize};
 use crate::damage::Damage;
 use crate::failpoint;
 use crate::rows::{RowStore, RowStoreError};
@@ -255,10 +256,14 @@ impl PayloadStore {
         let lineage = [&[partition], ancestors].concat();
         vfs.create_dir_all(&dir)
             .map_err(|error| FileError::io(&dir, error))?;
-        let cold = find_files(&*vfs, &dir, &lineage)?;
+        let (cold, plain_bytes) = find_files(&*vfs, &dir, &lineage)?;
         let mut index = Index::default();
         for file in cold.files.values() {
-            index.register(FileId::Backlog(file.number), file.bytes);
+            let size = FileSize {
+                bytes: file.bytes,
+                plain_bytes: plain_bytes[&file.number],
+            };
+            index.register(FileId::Backlog(file.number), size);
         }
         let maintenance = Maintenance {
             next_file: cold.files.last_key_value().map_or(1, |(number, _)| number + 1),
@@ -338,13 +343,19 @@ impl PayloadStore {
     }
 }
 
-/// Lists the backlog files. Deletes unfinished files, and those that another file replaces.
-fn find_files(vfs: &dyn Vfs, dir: &Path, lineage: &[PartitionId]) -> Result<cold::ColdState, FileError> {
-    let mut found = cold::ColdState::default();
+/// Lists the backlog files, and their plain lengths by number.
+/// Deletes unfinished files, and those that another file replaces.
+fn find_files(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    lineage: &[PartitionId],
+) -> Result<(cold::ColdState, BTreeMap<u64, u64>), FileError> {
+    let (mut found, mut plain_bytes) = (cold::ColdState::default(), BTreeMap::new());
     for name in sealed::list_sealed(vfs, dir)? {
         if let Some(number) = number_of(&name, BACKLOG_ENDING) {
             let file = BacklogFile::open(vfs, &dir.join(&name), lineage, number)?;
             found.files.insert(number, file.fingerprint()?);
+            plain_bytes.insert(number, file.plain_bytes);
             found.replaced.extend(file.replaces);
         }
     }
@@ -354,5 +365,5 @@ fn find_files(vfs: &dyn Vfs, dir: &Path, lineage: &[PartitionId]) -> Result<cold
             failpoint::hit("backlog-unneeded-removed");
         }
     }
-    Ok(found)
+    Ok((found, plain_bytes))
 }

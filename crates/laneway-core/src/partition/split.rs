@@ -39,15 +39,21 @@ impl PartitionMachine {
     /// The child's first checkpoint. It must be durable before the split's entry is applied, which deletes
     /// the rows here.
     pub fn child_rows(&self, split: Split) -> impl Iterator<Item = (RowKey, Row)> + '_ {
-        let table = split.table();
-        let rows = self.tables.keys_after(None).filter_map(move |key| {
-            let moves = |slot| table.owner(slot) == split.child;
-            if !self.slot_of(key).is_none_or(moves) {
-                return None;
-            }
-            Some((key, self.child_row(key, split, |lane| moves(lane.slot()))?))
-        });
-        rows.chain([(RowKey::Split, Row::Split(split))])
+        let rows_after = move |after| {
+            let table = split.table();
+            self.tables.keys_after(after).filter_map(move |key| {
+                let moves = |slot| table.owner(slot) == split.child;
+                if !self.slot_of(key).is_none_or(moves) {
+                    return None;
+                }
+                Some((key, self.child_row(key, split, |lane| moves(lane.slot()))?))
+            })
+        };
+        // Like every checkpoint, it is sorted by key.
+        rows_after(None)
+            .take_while(|(key, _)| *key < RowKey::Split)
+            .chain([(RowKey::Split, Row::Split(split))])
+            .chain(rows_after(Some(RowKey::Split)))
     }
 
     fn child_row(&self, key: RowKey, split: Split, moves: impl Fn(LaneId) -> bool) -> Option<Row> {

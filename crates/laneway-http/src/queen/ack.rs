@@ -48,7 +48,11 @@ fn wants_counts(body: &[u8]) -> bool {
         answer: Option<Text<'a>>,
     }
     str::from_utf8(body).is_ok_and(|text| text.contains("\"answer\""))
-        && json::parse(body).is_ok_and(|wanted: Wanted<'_>| wanted.answer.as_deref() == Some("counts"))
+        && json::parse(body).is_ok_and(|wanted: Wanted<'_>| {
+            wanted
+                .answer
+                .is_some_and(|answer| answer.eq_ignore_ascii_case("counts"))
+        })
 }
 
 /// The short answer.

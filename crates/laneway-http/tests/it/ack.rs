@@ -316,7 +316,7 @@ async fn counts_replace_the_results_when_asked_for() {
             .map(|message| ack_item(message, "completed")),
     );
     let mut first = items.remove(0);
-    first["answer"] = json!("counts");
+    first["answer"] = json!("Counts");
     let answer = broker.post("/api/v1/ack", &first).await.expect(200);
     assert_eq!(answer.body, r#"{"count":1,"success":1,"failed":0,"error":null}"#);
 

@@ -135,7 +135,7 @@ impl<'a> IndexReader<'a> {
     pub(crate) fn next_section(&mut self) -> Result<Option<Vec<BacklogEntry>>, FileError> {
         let file = self.file;
         let damaged = |at, what| FileError::damaged(&file.path, at, what);
-        let end = file.bytes - super::FOOTER_BYTES;
+        let end = file.index_end;
         if self.at == end {
             let whole = self.entries == file.blocks && self.block_at == file.index_at;
             return if whole {

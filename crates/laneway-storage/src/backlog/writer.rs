@@ -9,7 +9,10 @@ use laneway_core::state::value_lane;
 use laneway_core::time::WallTime;
 
 use super::index::{SECTION_ENTRIES, encode_section};
-use super::{BACKLOG_ENDING, BacklogEntry, FOOTER_MAGIC, MAGIC, REPLACES_MAX, VERSION, crc_at};
+use super::{
+    BACKLOG_ENDING, BacklogEntry, FOOTER_MAGIC, FOOTER_MAGIC_WITH_SAVINGS, FileSize, MAGIC, REPLACES_MAX,
+    VERSION, crc_at,
+};
 use crate::codec::compress_block;
 use crate::failpoint;
 use crate::sealed::cursor::{put_length, put_varint};
@@ -48,6 +51,7 @@ pub(crate) struct BacklogWriter {
     body: Vec<u8>,
     entries: Vec<BacklogEntry>,
     messages: u64,
+    saved_bytes: u64,
 }
 
 /// The block being filled.
@@ -105,6 +109,7 @@ impl BacklogWriter {
             body,
             entries,
             messages: 0,
+            saved_bytes: 0,
         })
     }
 
@@ -174,6 +179,7 @@ impl BacklogWriter {
         let compressed = is_wanted.then(|| compress_block(&self.frames)).flatten();
         let frames = compressed.as_deref().unwrap_or(&self.frames);
         let saved = (self.frames.len() - frames.len()) as u64;
+        self.saved_bytes += saved;
         self.body.extend_from_slice(frames);
         self.frames.clear();
         let at = self.write_section(rest)?;
@@ -204,8 +210,8 @@ impl BacklogWriter {
         Ok(at)
     }
 
-    /// Makes the file durable under its final name. Returns its index entries, message count and length.
-    pub(crate) fn finish(mut self) -> Result<(Vec<BacklogEntry>, u64, u64), FileError> {
+    /// Makes the file durable under its final name. Returns its index entries, message count and size.
+    pub(crate) fn finish(mut self) -> Result<(Vec<BacklogEntry>, u64, FileSize), FileError> {
         self.end_block(&[])?;
         let index_at = self.out.position();
         let entries = std::mem::take(&mut self.entries);
@@ -219,15 +225,22 @@ impl BacklogWriter {
             );
             self.write_section(&[])?;
         }
+        let mut magic = FOOTER_MAGIC;
+        if self.saved_bytes > 0 {
+            self.body = self.saved_bytes.to_le_bytes().into();
+            self.write_section(&[])?;
+            magic = FOOTER_MAGIC_WITH_SAVINGS;
+        }
         let mut footer = Vec::new();
         footer.extend_from_slice(&index_at.to_le_bytes());
         footer.extend_from_slice(&(entries.len() as u64).to_le_bytes());
         footer.extend_from_slice(&self.messages.to_le_bytes());
         footer.extend_from_slice(&crc_at(self.number, 0, &footer).to_le_bytes());
-        footer.extend_from_slice(FOOTER_MAGIC);
+        footer.extend_from_slice(magic);
         self.out.write(&footer)?;
         let bytes = self.out.publish()?;
-        Ok((entries, self.messages, bytes))
+        let plain_bytes = bytes + self.saved_bytes;
+        Ok((entries, self.messages, FileSize { bytes, plain_bytes }))
     }
 }
 

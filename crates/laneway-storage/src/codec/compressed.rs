@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::DecodeError;
 use super::frame::{frame_length, has_transaction_id};
-use super::zstd::{COMPRESSED_INPUT_BYTES_MAX, compress, decompress};
+use super::zstd::{COMPRESSED_INPUT_BYTES_MAX, compress, decompress, pad};
 
 const IS_COMPRESSED: u8 = 4;
 const HAS_IDS: u8 = 8;
@@ -22,6 +22,9 @@ const HEADER_BYTES: usize = 7;
 
 /// The WAL reads a block of this size in pieces, which it finds by their plain positions.
 pub(crate) const LARGE_BLOCK_BYTES_MIN: u32 = 1 << 20;
+
+/// A frame that shrinks further is padded. That bounds what a segment holds, and so the work to evacuate it.
+const RATIO_MAX: usize = 16;
 
 pub(super) struct CompressedFrame<'a> {
     pub(super) frames: u32,
@@ -112,7 +115,8 @@ pub fn compress_block(plain: &[u8]) -> Option<Bytes> {
             .split_off(..chunk.bytes)
             .filter(|frames| !frames.is_empty())?;
         match compress(frames) {
-            Some(zstd) => {
+            Some(mut zstd) => {
+                pad(&mut zstd, frames.len() / RATIO_MAX);
                 out.reserve(size_of::<u32>() + HEADER_BYTES + zstd.len());
                 out.put_u32_le(length(HEADER_BYTES + zstd.len()));
                 out.put_u8(IS_COMPRESSED | if chunk.has_ids { HAS_IDS } else { 0 });

@@ -298,7 +298,8 @@ mod tests {
         check(&[2, 0, 0, 0, 0, 0, 0], DecodeError::Frame);
         check(&[255, 255, 255, 255, 0, 0, 0], DecodeError::Frame);
         check(&[9, 0, 0, 0, 0, 0, 0], DecodeError::Truncated);
-        check(&[3, 0, 0, 0, 4, 0, 0], DecodeError::Version { found: 4 });
+        check(&[3, 0, 0, 0, 16, 0, 0], DecodeError::Version { found: 16 });
+        check(&[3, 0, 0, 0, 4, 0, 0], DecodeError::Frame);
         check(&[3, 0, 0, 0, 2, 0, 0], DecodeError::Frame);
         check(&[6, 0, 0, 0, 2, 0, 0, 2, 0, 7], DecodeError::Frame);
         check(&[6, 0, 0, 0, 2, 0, 0, 1, 0, 0xff], DecodeError::Text);

@@ -1,7 +1,8 @@
 //! zstd for short inputs. A context costs more to create than a batch to compress, so a few are kept.
 
+use bytes::BufMut;
 use parking_lot::Mutex;
-use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
+use zstd::zstd_safe::{CCtx, DCtx, MAGIC_SKIPPABLE_START, compress_bound};
 
 /// The fastest level that also codes single bytes, which ids and numbers need.
 const LEVEL: i32 = 1;
@@ -37,6 +38,16 @@ pub fn compress(plain: &[u8]) -> Option<Vec<u8>> {
     let compress = |context: &mut CCtx<'_>| context.compress(&mut out, plain, LEVEL);
     let bytes = with_context(&COMPRESSORS, CCtx::create, compress).ok()?;
     (bytes <= plain.len() - plain.len() / 8).then_some(out)
+}
+
+/// Makes `compressed` at least `bytes` long, with a skippable frame (RFC 8878, 3.1.2).
+pub(super) fn pad(compressed: &mut Vec<u8>, bytes: usize) {
+    let missing = bytes.saturating_sub(compressed.len());
+    if missing > 0 {
+        compressed.put_u32_le(MAGIC_SKIPPABLE_START);
+        compressed.put_u32_le(u32::try_from(missing).expect("the input is short"));
+        compressed.put_bytes(0, missing);
+    }
 }
 
 /// Returns false unless `compressed` is valid and fills `out` exactly.

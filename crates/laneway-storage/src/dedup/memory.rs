@@ -294,8 +294,18 @@ mod tests {
                 queue: None,
             });
         }
-        assert_eq!(rows.get(key), Some((Offset(2), WallTime(20))));
-        assert_eq!(rows.len(), 1);
-        assert_eq!(rows.get(DedupKey(7)), None);
+        let rows = [Arc::new(rows)];
+        // The first pass finds the rows in the list, and the second in the table.
+        for _ in 0..2 {
+            let mut written = Vec::new();
+            let mut write = |row: Row| {
+                written.push(row.value.found());
+                Ok(())
+            };
+            each_sorted(&rows, &mut write).unwrap();
+            assert_eq!(written, [(Offset(2), WallTime(20))]);
+            assert_eq!(rows[0].get(key), Some(written[0]));
+        }
+        assert_eq!(rows[0].get(DedupKey(7)), None);
     }
 }

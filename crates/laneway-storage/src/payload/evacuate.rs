@@ -13,7 +13,7 @@ use super::index::{Extent, FileId, Index, SCAN_RUNS, ScanCursor};
 use super::recent::RecentBlocks;
 use super::runs::{FileSlot, Location, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
-use crate::backlog::{BacklogEntry, BacklogMessage, BacklogWriter, REPLACES_MAX};
+use crate::backlog::{BacklogEntry, BacklogMessage, BacklogWriter, FileSize, REPLACES_MAX};
 use crate::codec::push_frame;
 use crate::failpoint;
 use crate::sealed;
@@ -63,7 +63,7 @@ pub(super) struct NewFile {
     pub(super) number: u64,
     pub(super) entries: Vec<BacklogEntry>,
     pub(super) messages: u64,
-    pub(super) bytes: u64,
+    pub(super) size: FileSize,
 }
 
 impl PayloadStore {
@@ -106,7 +106,7 @@ impl PayloadStore {
             self.shared.damage.forget(&path);
         }
         self.maintain_rows(&mut maintenance);
-        let (messages, bytes) = new_file.map_or((0, 0), |new_file| (new_file.messages, new_file.bytes));
+        let (messages, bytes) = new_file.map_or((0, 0), |new_file| (new_file.messages, new_file.size.bytes));
         Ok(EvacuateReport {
             messages,
             bytes,
@@ -172,7 +172,7 @@ impl PayloadStore {
             if let Some(new_file) = new_file {
                 report.files_written += 1;
                 report.messages += new_file.messages;
-                report.bytes_written += new_file.bytes;
+                report.bytes_written += new_file.size.bytes;
             }
             let index = self.index();
             // Nothing should refer to the old files now. If a spilled one is still referenced, rows were
@@ -227,7 +227,7 @@ impl PayloadStore {
             for slot in dead {
                 let file = index.file(slot);
                 if let FileId::Backlog(number) = file.id {
-                    files.push((number, file.bytes));
+                    files.push((number, file.size.bytes));
                 }
                 index.forget(slot);
             }
@@ -265,7 +265,7 @@ impl PayloadStore {
         };
         let slot = self
             .index()
-            .register(FileId::Backlog(new_file.number), new_file.bytes);
+            .register(FileId::Backlog(new_file.number), new_file.size);
         for entries in new_file.entries.chunks(RELOCATE_RUNS) {
             let mut index = self.index();
             for group in entries.chunk_by(|one, next| one.lane == next.lane && one.end() == next.first) {
@@ -355,12 +355,12 @@ impl PayloadStore {
         for (lane, extent) in &extents {
             copier.copy(*lane, extent, &mut writer)?;
         }
-        let (entries, messages, bytes) = writer.finish()?;
+        let (entries, messages, size) = writer.finish()?;
         Ok(Some(NewFile {
             number,
             entries,
             messages,
-            bytes,
+            size,
         }))
     }
 }
@@ -469,10 +469,11 @@ fn choose_inputs(
         if file.spilled && !with_spilled || damaged(number) {
             continue;
         }
-        if file.live.saturating_mul(2) < file.bytes && file.bytes >= REWRITTEN_BYTES_MIN {
+        let bytes = file.size.plain_bytes;
+        if file.live.saturating_mul(2) < bytes && bytes >= REWRITTEN_BYTES_MIN {
             mostly_dead.push((number, slot, file.live, file.spilled));
         } else if !file.spilled
-            && file.bytes.max(file.live) < file_bytes_max / SMALL_FILE_DIVISOR
+            && bytes < file_bytes_max / SMALL_FILE_DIVISOR
             && cold_runs(slot) < LOADED_RUNS_MAX / SMALL_FILE_DIVISOR
         {
             small.push((number, slot, file.live, false));

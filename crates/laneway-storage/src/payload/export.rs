@@ -118,7 +118,7 @@ impl PayloadStore {
                 copier.copy(lane, &extent, &mut writer)?;
             }
             let (_, _, written) = writer.finish()?;
-            report.copied_bytes += written;
+            report.copied_bytes += written.bytes;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ use laneway_core::time::WallTime;
 use super::cold::{Cold, Live};
 use super::runs::{FileSlot, LaneRuns, Location, RUN_MESSAGES_MAX, Run};
 use super::{WalBlock, WalPosition};
+use crate::backlog::FileSize;
 
 /// How many runs a scan visits each time it locks the index.
 pub(crate) const SCAN_RUNS: usize = 4096;
@@ -43,9 +44,9 @@ impl FileId {
 #[derive(Debug)]
 pub(crate) struct DataFile {
     pub(crate) id: FileId,
-    /// Size of a backlog file; 0 for a segment.
-    pub(crate) bytes: u64,
-    /// Bytes of the live runs, rows and pins.
+    /// That of a backlog file; 0 for a segment.
+    pub(crate) size: FileSize,
+    /// Plain bytes of the live runs, rows and pins.
     pub(crate) live: u64,
     /// The number of runs, rows and pins that refer to the file.
     pub(crate) refs: u64,
@@ -58,9 +59,11 @@ pub(crate) struct DataFile {
 }
 
 impl DataFile {
-    /// For a backlog file. Its live bytes are plain ones, so they may exceed its size.
+    /// The live share of a backlog file's bytes on disk.
     pub(crate) fn live_on_disk(&self) -> u64 {
-        self.live.min(self.bytes)
+        let FileSize { bytes, plain_bytes } = self.size;
+        let share = u128::from(self.live) * u128::from(bytes) / u128::from(plain_bytes.max(1));
+        u64::try_from(share).expect("at most the live bytes")
     }
 }
 
@@ -156,13 +159,13 @@ impl Index {
     }
 
     /// The slot of a file, which is registered first if it is new.
-    pub(crate) fn register(&mut self, id: FileId, bytes: u64) -> FileSlot {
+    pub(crate) fn register(&mut self, id: FileId, size: FileSize) -> FileSlot {
         if let Some(slot) = self.slot(id) {
             return slot;
         }
         let file = DataFile {
             id,
-            bytes,
+            size,
             live: 0,
             refs: 0,
             spilled: false,
@@ -267,7 +270,7 @@ impl Index {
             segment: block.segment,
             at: block.at + 1,
         });
-        let file = self.register(FileId::Segment(block.segment), 0);
+        let file = self.register(FileId::Segment(block.segment), FileSize::default());
         let bytes = block.bytes;
         let run = Run::new(first, 0, count, wall, Location { file, at, bytes });
         self.add_uncovered(lane, run);
@@ -422,7 +425,7 @@ mod tests {
         let (mut index, lane) = (Index::default(), LaneId(1));
         for (file, (first, count)) in (1..).zip([(2, 5), (6, 6), (14, 2), (0, 20), (3, 2)]) {
             let location = Location {
-                file: index.register(FileId::Backlog(file), 100),
+                file: index.register(FileId::Backlog(file), FileSize::default()),
                 at: 0,
                 bytes: 10,
             };

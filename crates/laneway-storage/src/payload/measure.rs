@@ -292,7 +292,7 @@ fn stats(index: &Index) -> PayloadStats {
             FileId::Segment(_) => stats.wal_live_bytes += file.live,
             FileId::Backlog(_) => {
                 stats.backlog_files += 1;
-                stats.backlog_bytes += file.bytes;
+                stats.backlog_bytes += file.size.bytes;
                 stats.backlog_live_bytes += file.live_on_disk();
             }
         }

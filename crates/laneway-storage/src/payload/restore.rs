@@ -14,6 +14,7 @@ use super::evacuate::run_of;
 use super::index::FileId;
 use super::runs::{FileSlot, Location, Run};
 use super::{PayloadCut, PayloadError, PayloadStore};
+use crate::backlog::FileSize;
 
 impl PayloadStore {
     /// Rebuilds the index from the backlog files and a checkpoint's cut, heads and pins. Call it once, before
@@ -69,7 +70,7 @@ impl PayloadStore {
             let mut index = self.index();
             let old = std::mem::take(&mut *index);
             for (_, file) in old.files().filter(|(_, file)| file.id.backlog_number().is_some()) {
-                index.register(file.id, file.bytes);
+                index.register(file.id, file.size);
             }
             index.cold = old.cold;
             for (lane, offset) in pins {
@@ -141,7 +142,9 @@ impl PayloadStore {
 
     /// Adds a run from the checkpoint's cut, except for the messages that a backlog file also holds.
     fn restore_from_log(&self, cut: &CutRun, head: Offset) -> Result<(), PayloadError> {
-        let file = self.index().register(FileId::Segment(cut.segment), 0);
+        let file = self
+            .index()
+            .register(FileId::Segment(cut.segment), FileSize::default());
         let location = Location {
             file,
             at: cut.at,

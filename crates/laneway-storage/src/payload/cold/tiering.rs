@@ -128,14 +128,12 @@ impl PayloadStore {
 
     /// Opens an indexed file without reading it. It counts as fully live for now.
     pub(in crate::payload) fn restore_cold(&self, state: &mut ColdState, number: u64, slot: FileSlot) {
-        let file = state.files[&number];
-        self.index().set_cold(
-            slot,
-            Some(Live {
-                runs: file.blocks,
-                bytes: file.bytes,
-            }),
-        );
+        let mut index = self.index();
+        let live = Live {
+            runs: state.files[&number].blocks,
+            bytes: index.file(slot).size.plain_bytes,
+        };
+        index.set_cold(slot, Some(live));
         state.counting.due.insert(number, false);
     }
 

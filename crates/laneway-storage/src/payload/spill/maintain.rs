@@ -297,7 +297,7 @@ impl PayloadStore {
         };
         let new_slot = {
             let mut index = self.index();
-            let new_slot = index.register(FileId::Backlog(new_file.number), new_file.bytes);
+            let new_slot = index.register(FileId::Backlog(new_file.number), new_file.size);
             index.file_mut(new_slot).spilled = true;
             new_slot
         };

@@ -162,6 +162,37 @@ fn backlog_stays_compressed_and_counts_its_plain_size() {
 }
 
 #[test]
+fn mostly_dead_file_is_rewritten_although_its_plain_rest_exceeds_its_size() {
+    for options in [OPTIONS, SPILLING, COLD] {
+        let mut world = World::new(with_long_blocks(options));
+        for step in 0..90 {
+            world.run(push(step % 3)).unwrap();
+        }
+        world.checkpoint(true).unwrap();
+        world.evacuate(false).unwrap();
+        world = world.reopen();
+        let before = world.store.stats().backlog_bytes;
+        for lane in [0, 1] {
+            world.run(Op::Drop { lane }).unwrap();
+        }
+        for _ in 0..20 {
+            world.store.compact().unwrap();
+        }
+        let stats = world.store.stats();
+        assert!(stats.backlog_bytes < before / 2, "{before} {stats:?}");
+        world.check();
+    }
+}
+
+#[test]
+fn block_never_shrinks_below_a_sixteenth() {
+    let plain = block((0..100).map(|_| (String::new(), vec![b'x'; 5_000])));
+    let compressed = compress_block(&plain).unwrap();
+    assert!((plain.len() / 16..plain.len() / 15).contains(&compressed.len()));
+    assert_eq!(read(&compressed), read(&plain));
+}
+
+#[test]
 fn compaction_leaves_short_files_that_hold_much_alone() {
     let mut world = World::new(with_long_blocks(OPTIONS));
     while world.store.stats().backlog_files < 10 {
