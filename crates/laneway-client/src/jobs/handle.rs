@@ -41,6 +41,7 @@ pub enum JobError {
     /// [`NamedJob::send_and_wait`](crate::NamedJob::send_and_wait) has stored the job, and its wait has timed
     /// out or failed. The job goes on, so wait for it with [`Cluster::job`] instead of sending it again.
     #[error("job {id} is stored, but its end is unknown: {source}")]
+    #[non_exhaustive]
     Unfinished {
         /// The job's id.
         id: String,
