@@ -1,8 +1,9 @@
-//! Laneway beside NATS and RabbitMQ, each through its client library, with and without a delay between the
-//! nodes.
+//! Laneway beside NATS and RabbitMQ, each through its client library, and optionally beside Queen. It runs
+//! with and without a delay between the nodes.
 
 mod chart;
 mod nats;
+mod queen;
 mod rabbitmq;
 mod relay;
 
@@ -23,10 +24,11 @@ use crate::laneway::Laneway;
 use crate::library::Library;
 use crate::table::{Results, measure};
 
-const SIDES: [&str; 4] = ["Library", "HTTP", "NATS", "RabbitMQ"];
+/// Queen is last, here and among the ratios, because it is optional.
+static SIDES: [&str; 5] = ["Library", "HTTP", "NATS", "RabbitMQ", "Queen"];
 
 /// The sides that each ratio compares.
-const RATIOS: [[usize; 2]; 3] = [[0, 2], [1, 2], [0, 3]];
+const RATIOS: [[usize; 2]; 4] = [[0, 2], [1, 2], [0, 3], [1, 4]];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -37,6 +39,9 @@ pub(crate) struct Options {
     /// PATH.
     #[arg(long, default_value = "/usr/lib/rabbitmq/bin/rabbitmq-server")]
     rabbitmq_server: PathBuf,
+    /// A binary of Queen MQ 3.0, which then runs as a further side with the client of the side HTTP.
+    #[arg(long)]
+    queen: Option<PathBuf>,
     /// The round trips between the nodes, in milliseconds. Each gets its own tables.
     #[arg(long, value_delimiter = ',', default_value = "0,2", value_parser = value_parser!(u64).range(0..=100))]
     rtt_ms: Vec<u64>,
@@ -50,6 +55,10 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
         let started = Command::new(program).arg("--version").output();
         started.with_context(|| format!("cannot start {}", program.display()))?;
     }
+    if let Some(queen) = &options.queen {
+        fs::metadata(queen).with_context(|| format!("cannot find {}", queen.display()))?;
+    }
+    let absent = usize::from(options.queen.is_none());
     let out = &options.out;
     fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let (mut text, mut bars) = (
@@ -58,7 +67,7 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
     );
     text += "\n`cargo xtask bench compare` wrote this page. [Benchmarks](../benchmarks.md) has the method.\n";
     for &rtt_ms in &options.rtt_ms {
-        let mut results = Results::new(&SIDES);
+        let mut results = Results::new(&SIDES[..SIDES.len() - absent]);
         for round in 1..=args.rounds {
             eprintln!("round trip of {rtt_ms} ms: round {round} of {}", args.rounds);
             let relay = || Relay::new(Duration::from_millis(rtt_ms) / 2);
@@ -67,13 +76,18 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
             let nats = measure(args, nats::start(&options.nats_server, &relay()).await?).await?;
             let (cluster, client) = laneway(&args.binary, &relay()).await?;
             let library = measure(args, (cluster, Library::new(client)?)).await?;
-            results.add_round(vec![library, http, nats, rabbitmq]);
+            let mut samples = vec![library, http, nats, rabbitmq];
+            if let Some(binary) = &options.queen {
+                samples.push(measure(args, queen::start(binary, &relay()).await?).await?);
+            }
+            results.add_round(samples);
         }
         let title = match rtt_ms {
             0 => "On loopback".to_owned(),
             _ => format!("With {rtt_ms} ms between the nodes"),
         };
-        text += &format!("\n## {title}\n\n{}", results.tables(&RATIOS));
+        let tables = results.tables(&RATIOS[..RATIOS.len() - absent]);
+        text += &format!("\n## {title}\n\n{tables}");
         bars.push((title, results.median_ratios(RATIOS[0])));
     }
     fs::write(out.join("comparison.md"), &text)?;
