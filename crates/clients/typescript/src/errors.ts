@@ -2,6 +2,8 @@
 
 import { inspect } from 'node:util';
 
+import type { NewWait } from './wire.js';
+
 interface Details {
   code: string;
   status?: number | undefined;
@@ -63,6 +65,17 @@ export class JobError extends LanewayError {
   declare readonly error: string | undefined;
 }
 
+/** No value came for a job's `waitFor` within its timeout. The code is `wait_timed_out`. */
+export class WaitTimeout extends LanewayError {
+  /** The name of the wait. */
+  readonly key: string;
+
+  constructor(key: string) {
+    super(`the wait for ${JSON.stringify(key)} has timed out`, { code: 'wait_timed_out' });
+    this.key = key;
+  }
+}
+
 /** The signature of a webhook request is malformed, wrong or too old. */
 export class SignatureError extends LanewayError {}
 
@@ -95,6 +108,13 @@ export class OutcomeUnknownError extends LanewayError {
   }
 }
 
+export interface RetryAfterOptions {
+  /** The failure's record keeps its class and stack. */
+  cause?: unknown;
+  /** Also pauses the message's tenant for the delay, or its queue if it has none. Only a message queue can do that. */
+  pause?: boolean;
+}
+
 /**
  * Thrown by a handler: deliver the message again after `delayMs`. It counts as an attempt.
  *
@@ -104,11 +124,16 @@ export class OutcomeUnknownError extends LanewayError {
 export class RetryAfter extends Error {
   override readonly name = 'RetryAfter';
   readonly delayMs: number;
+  readonly pause?: boolean;
 
-  /** The failure's record keeps the class and stack of a `cause`. */
-  constructor(delayMs: number, reason = `retry after ${delayMs} ms`, options?: { cause?: unknown }) {
-    super(reason, options);
+  constructor(delayMs: number, options: RetryAfterOptions);
+  constructor(delayMs: number, reason?: string, options?: RetryAfterOptions);
+  constructor(delayMs: number, second?: string | RetryAfterOptions, third?: RetryAfterOptions) {
+    const hasOptions = typeOf(second) === 'Object';
+    const options = hasOptions ? (second as RetryAfterOptions) : third;
+    super(hasOptions || second === undefined ? `retry after ${delayMs} ms` : (second as string), options);
     this.delayMs = checkInteger('delayMs', Math.ceil(delayMs), 0, 12 * 3_600_000);
+    this.pause = Boolean(options?.pause);
   }
 }
 
@@ -134,6 +159,19 @@ export class Sleep extends Error {
   constructor(delayMs: number) {
     super(`sleeps for ${delayMs} ms`);
     this.delayMs = checkInteger('delayMs', Math.ceil(delayMs), 0, 366 * 86_400_000);
+  }
+}
+
+/** What a job's wait throws while it has no outcome. The run then ends as a sleep, even if its handler catches this. */
+export class Suspended extends Sleep {
+  /** What the job waits for. A `timeout` is in seconds. */
+  readonly waits: readonly NewWait[];
+
+  /** @internal */
+  constructor(waits: readonly NewWait[]) {
+    super(0);
+    this.waits = waits;
+    Object.assign(this, { name: 'Suspended', message: `the job waits for ${JSON.stringify(waits[0]?.key)}` });
   }
 }
 

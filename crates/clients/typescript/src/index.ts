@@ -16,10 +16,13 @@ export {
   OutcomeUnknownError,
   Postpone,
   RetryAfter,
+  type RetryAfterOptions,
   SignatureError,
   Sleep,
+  Suspended,
   TransactionError,
   UnavailableError,
+  WaitTimeout,
 } from './errors.js';
 export type { Group } from './group.js';
 export type { LaneQueueInfo, MessageQueueInfo, ScheduleInfo, SubscriptionInfo, TopicInfo } from './info.js';
@@ -29,7 +32,9 @@ export type { Job, JobContext, KeyedCalls, LoggingJob } from './job/context.js';
 export type { JobDefinition, JobOptions } from './job/definition.js';
 export type { FollowOptions, JobEvent } from './job/follow.js';
 export type { JobFilter, JobHandle, JobStatus, WaitOptions, WorkflowHandle, WorkflowStatus } from './job/handles.js';
+export type { MemoOptions } from './job/memos.js';
 export type { DeclareOptions, JobSender, StandardSchema } from './job/sender.js';
+export type { ChildOptions, ChildResult, WaitForOptions } from './job/waits.js';
 export type { StepOptions, Workflow, WorkflowOptions } from './job/workflow.js';
 export type { Due, KeyLimits, Limits, Rate } from './jobs.js';
 export { RawJson } from './json.js';

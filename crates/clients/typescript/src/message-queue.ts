@@ -23,7 +23,7 @@ import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, runUntilSignal, toSeconds } from './queue.js';
 import { type Retries, encodeRetries } from './retries.js';
 import { Router } from './routing.js';
-import { type MessageSendOptions, checkJobId } from './send-options.js';
+import { type MessageSendOptions, checkCost, checkJobId } from './send-options.js';
 import { Sticky } from './sticky.js';
 import { testMode } from './testing/switches.js';
 import { withTraceparent } from './tracing.js';
@@ -394,6 +394,8 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
     'priority',
     'uniqueKey',
     'onDuplicate',
+    'maxWaitMs',
+    'cost',
     'ttlMs',
     'keepMs',
     'jobId',
@@ -419,6 +421,8 @@ export function sendMessage(codec: Codec, data: unknown, options: MessageSendOpt
     priority,
     uniqueKey,
     onDuplicate,
+    maxWait: toSeconds('maxWaitMs', options.maxWaitMs),
+    cost: checkCost(options.cost),
     ttl: toSeconds('ttlMs', options.ttlMs),
     keep: toSeconds('keepMs', options.keepMs),
     jobId: jobId === undefined ? undefined : checkJobId(jobId),

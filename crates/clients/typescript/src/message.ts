@@ -49,6 +49,7 @@ type Fields = Omit<Message, 'body' | 'signal'> & {
   body: string | (() => string);
   job?: ReceivedJob | undefined;
   keepsLog?: boolean;
+  takesCosts?: boolean;
 };
 
 /** `R` is what the broker needs to settle the delivery. */
@@ -69,6 +70,12 @@ export class Delivery<R> implements Message {
   progressFailures = 0;
   /** Whether the broker takes this job's log. */
   readonly keepsLog: boolean;
+  /** Whether the broker takes a charge and a pause. */
+  readonly takesCosts: boolean;
+  /** What the job has said that this run costs. */
+  charge: number | undefined;
+  /** Stops waiting for the job's handler. */
+  abandon: ((error: Error) => void) | undefined;
   /** The last lines that the job has logged, and their size as the broker counts it. */
   log: { lines: DeliveryLogLine[]; dropped: number; bytes: number } | undefined;
   /** How many lines it had logged at its last successful renewal. */
@@ -124,6 +131,7 @@ export class Delivery<R> implements Message {
     this.attributes = { ...fields.attributes };
     this.job = fields.job;
     this.keepsLog = fields.keepsLog ?? false;
+    this.takesCosts = fields.takesCosts ?? false;
     this.#fields = fields;
     this.#receipt = receipt;
   }

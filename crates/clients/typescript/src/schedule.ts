@@ -8,7 +8,7 @@ import { type RawJson, toJson } from './json.js';
 import type { Sent } from './producer.js';
 import { toSeconds } from './queue.js';
 import { encodeRetries } from './retries.js';
-import type { MessageSendOptions } from './send-options.js';
+import { type MessageSendOptions, checkCost } from './send-options.js';
 import type { Transport } from './transport.js';
 import type { ScheduleSpec } from './wire.js';
 
@@ -21,6 +21,7 @@ const MESSAGE_OPTIONS = [
   'keepMs',
   'maxAttempts',
   'backoff',
+  'cost',
 ] as const;
 
 export interface ScheduleSettings extends Pick<MessageSendOptions, (typeof MESSAGE_OPTIONS)[number]> {
@@ -54,9 +55,14 @@ export class Schedule<T = unknown> {
   async put(data: T | RawJson, settings: ScheduleSettings): Promise<ScheduleInfo> {
     const known = ['queue', 'lane', 'cron', 'everyMs', 'timeZone', 'missed', 'paused', ...MESSAGE_OPTIONS] as const;
     checkOptions("a schedule's put", settings, known);
-    const { attributes, group, priority, ttlMs, uniqueKey, keepMs, maxAttempts, backoff, everyMs, ...rest } = settings;
+    const { attributes, group, priority, ttlMs, uniqueKey, keepMs, maxAttempts, backoff, cost, everyMs, ...rest } =
+      settings;
     const ttl = toSeconds('ttlMs', ttlMs);
-    const job = { keep: toSeconds('keepMs', keepMs), ...encodeRetries({ maxAttempts, backoff }) };
+    const job = {
+      keep: toSeconds('keepMs', keepMs),
+      cost: checkCost(cost),
+      ...encodeRetries({ maxAttempts, backoff }),
+    };
     const body = this.#transport.codec.encode(data);
     const message = { body, attributes, groupId: group, priority, ttl, uniqueKey, ...job };
     const every = toSeconds('everyMs', everyMs);

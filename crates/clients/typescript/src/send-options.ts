@@ -1,12 +1,12 @@
 /** The options of a send to a message queue. */
 
-import { invalid } from './errors.js';
+import { checkInteger, invalid } from './errors.js';
 import type { Due } from './jobs.js';
 import type { RetryOptions } from './retries.js';
 
 const UUID = /^([\da-f]{8})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{4})-?([\da-f]{12})$/;
 
-/** `jobId`, `maxAttempts` and `backoff` are for jobs, so a queue's own `send` needs `keepMs` with them. */
+/** `jobId`, `cost`, `maxAttempts` and `backoff` are for jobs, so a queue's own `send` needs `keepMs` with them. */
 export interface MessageSendOptions extends Due, RetryOptions {
   /** The FIFO group, which a FIFO queue requires. Its messages are handled in the order of the calls to `send`. Also the key of `limits`. */
   group?: string;
@@ -18,6 +18,10 @@ export interface MessageSendOptions extends Due, RetryOptions {
   uniqueKey?: string;
   /** `replace` gives the waiting message with this `uniqueKey` the new payload and due time. The default is `ignore`. */
   onDuplicate?: 'ignore' | 'replace';
+  /** With `replace`: the message is due at most this long after the first send that it replaces. */
+  maxWaitMs?: number;
+  /** What the job counts for in the rates of its queue and tenant: 1, the default, to 1,000,000. */
+  cost?: number;
   /** The time from when the message is due until it expires. */
   ttlMs?: number;
   /** Makes the message a job, whose record lasts this long after its end: a minute to 30 days. */
@@ -36,4 +40,9 @@ export function checkJobId(id: string): string {
   const parts = typeof id === 'string' && UUID.exec(id.toLowerCase());
   if (!parts) throw invalid('jobId must be a UUID');
   return parts.slice(1).join('-');
+}
+
+/** @internal */
+export function checkCost(cost: number | undefined): number | undefined {
+  return cost === undefined ? undefined : checkInteger('cost', cost, 1, 1_000_000);
 }

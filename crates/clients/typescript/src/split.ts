@@ -10,13 +10,14 @@ export function isTooLarge(error: unknown): boolean {
 export async function sendSplitting<T, R>(
   items: readonly T[],
   send: (items: readonly T[]) => Promise<R[]>,
+  splitsAfter = isTooLarge,
 ): Promise<R[]> {
   try {
     return await send(items);
   } catch (error) {
-    if (items.length < 2 || !isTooLarge(error)) throw error;
+    if (items.length < 2 || !splitsAfter(error)) throw error;
     const middle = items.length >> 1;
-    const first = await sendSplitting(items.slice(0, middle), send);
-    return first.concat(await sendSplitting(items.slice(middle), send));
+    const first = await sendSplitting(items.slice(0, middle), send, splitsAfter);
+    return first.concat(await sendSplitting(items.slice(middle), send, splitsAfter));
   }
 }

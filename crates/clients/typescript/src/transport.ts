@@ -96,6 +96,11 @@ export class Transport {
   /** @internal */
   readonly codec: Codec;
   readonly warn: (text: string) => void;
+  /**
+   * The texts that `warnOnce` has logged.
+   * @internal
+   */
+  readonly warned = new Set<string>();
   readonly #timeoutMs: number;
   readonly #attemptMs: number;
   readonly #nodes: Endpoint[];
@@ -313,6 +318,12 @@ export class Transport {
     if (testMode.redirect) delete headers.authorization;
     const leave = (): void => (this.#failover.skip(node), endpoint.leave());
     return { endpoint, headers, timeoutMs: this.#attemptMs, leave };
+  }
+
+  /** @internal */
+  warnOnce(text: string): void {
+    if (!this.warned.has(text)) this.warn(text);
+    this.warned.add(text);
   }
 
   ensureOpen(): void {

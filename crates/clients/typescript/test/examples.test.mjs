@@ -31,6 +31,14 @@ test("the manual's tests pass", async () => {
   }
 });
 
+test("the manual's agent gets its approval and its children's results", async () => {
+  const [, program] = /## Memos and waits.*?^```js\n(.*?)^```/ms.exec(
+    readFileSync('../../../docs/typescript.md', 'utf8'),
+  );
+  const { stdout } = await node('--input-type=module', '--eval', `${program}console.log('finished')`);
+  assert.equal(stdout, 'finished\n');
+});
+
 test('the page on tenants sets turns and limits, and starts a workflow', async (t) => {
   const printed = [];
   for (const [, program] of readFileSync('../../../docs/tenants.md', 'utf8').matchAll(/^```ts\n(.*?)^```/gms)) {

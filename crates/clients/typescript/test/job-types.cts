@@ -138,3 +138,17 @@ export async function withMemos(queue: MessageQueue): Promise<number | undefined
   for await (const event of (await count.send({ text: '' })).follow()) if (event.kind === 'end') return event.result;
   return undefined;
 }
+
+export function withWaits(queue: MessageQueue): void {
+  const [read, count] = [queue.job('read', (url: string) => url), queue.job('count', () => 1)];
+  queue.job('parent', async (urls: string[], job) => {
+    const calls = urls.map((url) => read.call(url));
+    (await job.memo({ key: 'slow', timeoutMs: 1 }, () => 1)) satisfies number;
+    (await job.waitFor<boolean>('approval', { timeoutMs: 1, default: false })) satisfies boolean;
+    (await job.children('all', calls)) satisfies string[];
+    (await job.children('pair', [read.call(''), count.call()])) satisfies [string, number];
+    (await job.child('one', count.call(undefined, { cost: 2 }))) satisfies number;
+    // @ts-expect-error It may be an error.
+    (await job.child('maybe', count.call(), { returnErrors: true })) satisfies number;
+  });
+}

@@ -10,36 +10,18 @@ import { fileURLToPath } from 'node:url';
 import { RetryAfter, Sleep } from 'laneway';
 import { inline, record, testJob } from 'laneway/testing';
 
+import { all, start, textOf } from './run-job.mjs';
 import { NO_LEADER, connect, range, startProxy, until, url } from './support.mjs';
 
 let queues = 0;
 
-const textOf = (events) =>
-  events.reduce((text, { kind, value }) => (kind === 'start' ? '' : text + (kind === 'output' ? value : '')), '');
 const isAppend = ({ path }) => path.endsWith('/append');
-
-async function all(events) {
-  const list = [];
-  for await (const event of events) list.push(event);
-  return list;
-}
-
-/** Sends a job, which a worker runs until the test's end unless the mode is `inline`. */
-async function start(t, handler, { mode, urls = url, ...options } = {}) {
-  const queue = connect(t, { urls }).messageQueue(`long${queues++}`);
-  const job = queue.job('work', handler, options);
-  if (mode === 'inline') {
-    const { stop } = inline({ throwErrors: false });
-    t.after(stop);
-  } else void queue.jobWorker().run();
-  return job.send({});
-}
 
 for (const mode of ['broker', 'inline']) {
   test(`${mode}: stored calls are skipped, and their output comes again`, async (t) => {
     const [calls, days] = [[], []];
     const handler = async (_, job) => {
-      const search = (day) => (calls.push('search'), job.emit('b'), new Date(day));
+      const search = (day) => (calls.push('search'), job.emit('b'), new Date(day).toISOString());
       await job.emit('<');
       const thought = await job.memo('think', async () => {
         calls.push('think');
@@ -113,7 +95,8 @@ for (const mode of ['broker', 'inline']) {
     await until(async () => (await client.job(id).status()).sleeping);
     await client.job(id).wake();
     const events = await all(client.job(id).follow());
-    assert.deepEqual([events.filter(({ kind }) => kind === 'start').length, textOf(events)], [2, 'slept 0']);
+    const runs = events.map(({ kind }) => kind).filter((kind) => kind === 'start' || kind === 'resume');
+    assert.deepEqual([runs, textOf(events)], [['start', 'resume'], 'slept 0']);
   });
 }
 
@@ -247,8 +230,8 @@ test('following a job that nothing runs fails', async (t) => {
 
 test('a job that a test has made needs no broker', async () => {
   const job = testJob({ memos: { known: 1 } });
-  await job.emit([await job.memo('known', assert.fail), await job.memo('new', () => new Date(0))]);
+  await job.emit([await job.memo('known', assert.fail), await job.memo('new', () => new Date(0).toISOString())]);
   assert.deepEqual([job.emitted, job.memos.new], [[[1, '1970-01-01T00:00:00.000Z']], '1970-01-01T00:00:00.000Z']);
-  for (const number of range(998)) await job.memo(String(number), Number);
-  await assert.rejects(job.memo('more', assert.fail), /limit of 1000/);
+  for (const number of range(9_998)) await job.memo(String(number), Number);
+  await assert.rejects(job.memo('more', assert.fail), /limit of 10000/);
 });

@@ -77,6 +77,9 @@ async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolea
   const log = (value: unknown): void => {
     if (isRunning && delivery.keepsLog) report({ laneway: 'log', text: lineOf(value) });
   };
+  const charge = (total: number): void => {
+    if (isRunning) report({ laneway: 'charge', total });
+  };
   const timer = setInterval(flush, PROGRESS_INTERVAL_MS);
   const save = (progress: string): void => {
     unsent = progress;
@@ -87,7 +90,7 @@ async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolea
   try {
     await callTraced(async () => {
       const job = findJob(queue, delivery);
-      const running = new RunningJob(queue.context.transport, job, delivery, save, log);
+      const running = new RunningJob(queue.context.transport, job, delivery, { progress: save, log, charge });
       const handle = (): Promise<string | undefined> => job.execute(delivery, running).finally(() => (runsOn = false));
       const execute = owningRejections(
         capturesLogs ? () => runningLog.run((text) => running.log(text), handle) : handle,

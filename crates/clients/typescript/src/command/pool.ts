@@ -155,7 +155,7 @@ class Child {
   }
 
   run(delivery: Delivery<string>): Promise<string | undefined> {
-    const { id, queue, lane, body, data, attempt, attributes, job, receipt, keepsLog } = delivery;
+    const { id, queue, lane, body, data, attempt, attributes, job, receipt, keepsLog, takesCosts } = delivery;
     this.#delivery = delivery;
     this.jobs++;
     this.hasStarted = false;
@@ -173,6 +173,7 @@ class Child {
         job,
         receipt,
         keepsLog,
+        takesCosts,
       } satisfies Assignment);
     });
   }
@@ -237,6 +238,7 @@ class Child {
     else if (report.laneway === 'confirm') this.#confirmStart();
     else if (report.laneway === 'release') void returnPrefetched(report.queue).then(() => this.#instruct('released'));
     else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
+    else if (report.laneway === 'charge' && this.#delivery) this.#delivery.charge = report.total;
     else if (report.laneway === 'log' && this.#delivery) addLine(this.#delivery, report.text);
     else if (report.laneway === 'memory') this.memoryBytes = report.bytes;
     else if (report.laneway === 'uncaught') this.#uncaught = report;

@@ -1,13 +1,14 @@
 /** The messages between the worker command and its child processes. */
 
-import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
+import { DeadLetter, Postpone, RetryAfter, Sleep, Suspended, textOf } from '../errors.js';
 import type { Delivery } from '../message.js';
+import type { NewWait } from '../wire.js';
 import { type ErrorDetails, asUnknownJob, detailsOf, isUnknownJob, withDetails } from '../worker/details.js';
 import type { Rejection } from './rejections.js';
 
 export type Assignment = Pick<
   Delivery<string>,
-  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog'
+  'id' | 'queue' | 'lane' | 'body' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt' | 'keepsLog' | 'takesCosts'
 >;
 
 /**
@@ -23,12 +24,15 @@ export interface Thrown {
   readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Sleep' | 'UnknownJob' | 'Error';
   readonly text: string;
   readonly delayMs: number;
+  readonly pause?: boolean;
+  readonly waits?: readonly NewWait[];
   readonly details: ErrorDetails;
 }
 
 export type Report =
   | { readonly laneway: 'ready' | 'started' | 'confirm' }
   | { readonly laneway: 'progress'; readonly progress: string }
+  | { readonly laneway: 'charge'; readonly total: number }
   | { readonly laneway: 'log'; readonly text: string }
   | { readonly laneway: 'release'; readonly queue: string }
   | { readonly laneway: 'memory'; readonly bytes: number }
@@ -41,18 +45,28 @@ export type Report =
 export function encodeThrown(error: unknown): Thrown {
   const fields = { text: textOf(error), delayMs: 0, details: detailsOf(error) };
   if (error instanceof RetryAfter)
-    return { ...fields, kind: 'RetryAfter', delayMs: error.delayMs, details: detailsOf(error.cause) };
+    return {
+      ...fields,
+      kind: 'RetryAfter',
+      delayMs: error.delayMs,
+      pause: error.pause,
+      details: detailsOf(error.cause),
+    };
+  if (error instanceof Suspended) return { ...fields, kind: 'Sleep', waits: error.waits };
   if (error instanceof Sleep) return { ...fields, kind: 'Sleep', delayMs: error.delayMs };
   if (error instanceof Postpone) return { ...fields, kind: 'Postpone', delayMs: error.delayMs };
   if (isUnknownJob(error)) return { ...fields, kind: 'UnknownJob' };
   return { ...fields, kind: error instanceof DeadLetter ? 'DeadLetter' : 'Error' };
 }
 
-export function decodeThrown({ kind, text, delayMs, details }: Thrown): Error {
-  if (kind === 'Sleep') return new Sleep(delayMs);
+export function decodeThrown({ kind, text, delayMs, pause, waits, details }: Thrown): Error {
+  if (kind === 'Sleep') return waits ? new Suspended(waits) : new Sleep(delayMs);
   if (kind === 'Postpone') return new Postpone(delayMs);
   if (kind === 'RetryAfter')
-    return new RetryAfter(delayMs, text, details.stack ? { cause: withDetails(new Error(text), details) } : undefined);
+    return new RetryAfter(delayMs, text, {
+      pause,
+      ...(details.stack && { cause: withDetails(new Error(text), details) }),
+    });
   if (kind === 'UnknownJob') return asUnknownJob(withDetails(new Error(text), details));
   return withDetails(kind === 'DeadLetter' ? new DeadLetter(text) : new Error(text), details);
 }

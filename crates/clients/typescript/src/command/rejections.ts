@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { promiseHooks } from 'node:v8';
 
-import { textOf } from '../errors.js';
+import { Suspended, textOf } from '../errors.js';
 import type { Executor } from '../job/worker.js';
 
 type Owner = (error: Error) => void;
@@ -46,10 +46,13 @@ function hasOwnPolicy(): boolean {
 }
 
 export function watchRejections(): void {
-  if (!IS_OFF) process.prependListener('unhandledRejection', onRejection);
+  if (IS_OFF || process.listeners('unhandledRejection').includes(onRejection)) return;
+  process.prependListener('unhandledRejection', onRejection);
 }
 
 function onRejection(error: unknown, promise: Marked): void {
+  // The run has ended as a sleep, whoever awaits this.
+  if (error instanceof Suspended) return;
   const owner = HAS_FRAMES ? promise[OWNER] : owners.getStore();
   if (owner && !hasOwnPolicy()) return owner(error as Error);
   // For this turn the listener is gone, so that Node.js and the application act as they would without it.
@@ -89,6 +92,7 @@ export function owningRejections(execute: Executor, log: (rejection: Rejection) 
     if (hasOwnPolicy()) return execute(job, delivery, timeoutMs);
     if (HAS_FRAMES && !isMarking) markPromises();
     return new Promise((resolve, reject) => {
+      delivery.abandon = reject;
       let first: { error: Error } | undefined;
       const attempt: Attempt = {
         fail(error) {

@@ -1,22 +1,28 @@
-/** A job with its arguments, for a workflow, a transaction or the outbox. */
+/** A job with its arguments, for a parent, a workflow, a transaction or the outbox. */
 
 import { randomUUID } from 'node:crypto';
 
 import { checkOptions, invalid } from '../errors.js';
 import { fromJson } from '../from-json.js';
+import { toJson } from '../json.js';
 import { aroundSend } from '../middleware.js';
 import { toSeconds } from '../queue.js';
 import type { Retries } from '../retries.js';
 import { type MessageSendOptions, checkJobId } from '../send-options.js';
+import { sendSplitting } from '../split.js';
 import { withTraceparent } from '../tracing.js';
-import type { SendMessage, WorkflowJob } from '../wire.js';
+import type { AddedJob, SendMessage, WorkflowJob } from '../wire.js';
 import { JobHandle } from './handles.js';
-import { type JobQueue, KEEP_MS } from './queue.js';
+import { type JobQueue, KEEP_MS, withQueues } from './queue.js';
+
+const PAGE_JOBS_MAX = 1_000;
+/** Half of the broker's limit, which leaves room for the job that crosses it. */
+const PAGE_BYTES = 8 << 20;
 
 /** In a workflow, `delayMs` counts from the start of the job's step. */
 export type JobCallOptions = Pick<
   MessageSendOptions,
-  'delayMs' | 'priority' | 'attributes' | 'maxAttempts' | 'backoff'
+  'delayMs' | 'priority' | 'attributes' | 'maxAttempts' | 'backoff' | 'cost'
 >;
 
 /** What a transaction and the outbox take beside a call. `jobId` is random by default, and `keepMs` a day. */
@@ -89,6 +95,38 @@ export class JobCall<R = unknown> {
 
 /** @internal */
 export function checkCall(call: unknown): JobCall {
-  if (!(call instanceof JobCall)) throw invalid("a step's jobs must come from a job's call(), not from its send()");
+  if (!(call instanceof JobCall))
+    throw invalid("the jobs of a step or a parent must come from a job's call(), not from its send()");
   return call as JobCall;
+}
+
+/**
+ * Gives `send` the JSON array of each page, and the index of its first job.
+ * @internal
+ */
+export async function sendInPages(
+  calls: Iterable<readonly [key: string | undefined, call: JobCall]>,
+  send: (json: string, at: number) => Promise<AddedJob[]>,
+): Promise<AddedJob[]> {
+  const added: AddedJob[] = [];
+  let page: { call: JobCall; json: string; at: number }[] = [];
+  let bytes = 0;
+  const flush = async (): Promise<void> => {
+    const jobs = await sendSplitting(page, (part) =>
+      withQueues(
+        part.map(({ call }) => call.queue),
+        () => send(`[${part.map(({ json }) => json).join()}]`, part[0]?.at ?? 0),
+      ),
+    );
+    added.push(...jobs);
+    [page, bytes] = [[], 0];
+  };
+  for (const [key, call] of calls) {
+    const json = toJson(await call.encode(key));
+    page.push({ call, json, at: added.length + page.length });
+    bytes += Buffer.byteLength(json);
+    if (page.length === PAGE_JOBS_MAX || bytes >= PAGE_BYTES) await flush();
+  }
+  if (page.length > 0) await flush();
+  return added;
 }

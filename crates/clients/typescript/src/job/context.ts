@@ -1,24 +1,19 @@
 /** What a job's handler receives beside its arguments. */
 
 import type { Codec } from '../codec.js';
-import { DeadLetter, invalid, textOf } from '../errors.js';
-import { toJson } from '../json.js';
+import { DeadLetter, checkInteger, invalid, textOf } from '../errors.js';
 import type { Delivery } from '../message.js';
-import { sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import { attemptLimitOf } from '../worker/fate.js';
 import { addLine } from '../worker/job-log.js';
-import type { JobResult } from './as-json.js';
-import { type JobCall, checkCall } from './call.js';
+import { type JobCall, checkCall, sendInPages } from './call.js';
+import { DURABLE_MEMBERS, type Durable, type DurableMembers, createDurable, durables } from './durable.js';
 import { WorkflowHandle } from './handles.js';
-import { Memos } from './memos.js';
-import { type Declared, withQueues } from './queue.js';
+import type { Declared } from './queue.js';
 import { RunStore } from './run-store.js';
 
 const BYTES_MAX = { result: 1 << 20, memo: 1 << 20, 'emitted value': 256 << 10, progress: 4 << 10 };
-const PAGE_JOBS_MAX = 1_000;
-/** Half of the broker's limit, which leaves room for the job that crosses it. */
-const PAGE_BYTES = 8 << 20;
+const CHARGE_MAX = 1_000_000_000;
 
 /** Jobs by their keys, as an object, a `Map` or other pairs. */
 export type KeyedCalls = Readonly<Record<string, JobCall>> | Iterable<readonly [string, JobCall]>;
@@ -67,21 +62,24 @@ export interface LoggingJob extends Job {
 /** What a handler gets. If a program has added a member of the same name to `Job`, that one keeps its type. */
 export type JobContext = LoggingJob & Omit<NewerMembers, keyof LoggingJob>;
 
-interface NewerMembers {
+interface NewerMembers extends DurableMembers {
   /** The tenant or FIFO group that it was sent with. Pass it on to the jobs that this one sends. */
   readonly group?: string | undefined;
   /**
-   * The value that this job has stored under `key`. Without one, it calls `call` and stores its result.
-   *
-   * A crash between the call and its commit repeats the call, and an error stores nothing. The value passes through
-   * JSON, also in the first run, so `undefined` becomes null. A run can use each key once.
+   * Says what this run has really cost, such as the tokens that a model reports. The amounts of a run add up, and
+   * replace the job's `cost` in the rates when the run ends.
    */
-  memo<R, Args extends unknown[]>(key: string, call: (...args: Args) => R, ...args: Args): Promise<JobResult<R>>;
-  /**
-   * Adds up to 256 KiB of JSON to the job's output. It resolves at once, unless 1 MiB is still to be stored. All output
-   * is stored before the job's outcome, and a failure to do so fails the attempt, also if nothing awaits this.
-   */
-  emit(value: unknown): Promise<void>;
+  charge(amount: number): void;
+}
+
+/**
+ * Where a job's handler reports to. A child process passes all of it on to its parent.
+ * @internal
+ */
+export interface Reporter {
+  progress(json: string): void;
+  log?(text: unknown): void;
+  charge?(amount: number): void;
 }
 
 /** @internal */
@@ -98,23 +96,33 @@ export class RunningJob implements JobContext {
   readonly sleeps: number;
   readonly wakeValue: unknown;
   lastProgress: unknown;
+  declare memo: DurableMembers['memo'];
+  declare emit: DurableMembers['emit'];
+  declare waitFor: DurableMembers['waitFor'];
+  declare sleep: DurableMembers['sleep'];
+  declare child: DurableMembers['child'];
+  declare children: DurableMembers['children'];
   readonly #transport: Transport;
   readonly #delivery: Delivery<string>;
-  readonly #save: (progress: string) => void;
-  readonly #log: ((text: unknown) => void) | undefined;
+  readonly #reporter: Reporter;
   #hasDroppedProgress = false;
-  /** It stays the same function, so that it can be removed as a listener. */
-  #emit: NewerMembers['emit'] | undefined;
-  /** Made by the first `memo` or `emit`. */
-  #run: { store: RunStore; memos: Memos } | undefined;
 
-  constructor(
-    transport: Transport,
-    declared: Declared,
-    delivery: Delivery<string>,
-    save: (progress: string) => void,
-    log?: (text: unknown) => void,
-  ) {
+  // As fields, these would keep a job from being cloned. A program may keep its own value under such a name.
+  static {
+    for (const name of DURABLE_MEMBERS) {
+      Object.defineProperty(this.prototype, name, {
+        configurable: true,
+        get(this: RunningJob) {
+          return this.#durable().members[name];
+        },
+        set(this: RunningJob, value: unknown) {
+          Object.defineProperty(this, name, { value, writable: true, enumerable: true, configurable: true });
+        },
+      });
+    }
+  }
+
+  constructor(transport: Transport, declared: Declared, delivery: Delivery<string>, reporter: Reporter) {
     this.id = delivery.job?.id ?? delivery.id;
     this.name = delivery.attributes.job;
     this.queue = delivery.queue;
@@ -129,8 +137,7 @@ export class RunningJob implements JobContext {
     this.wakeValue = delivery.job?.woken ? (delivery.job.signal ?? null) : undefined;
     this.#transport = transport;
     this.#delivery = delivery;
-    this.#save = save;
-    this.#log = log;
+    this.#reporter = reporter;
   }
 
   get signal(): AbortSignal {
@@ -144,34 +151,19 @@ export class RunningJob implements JobContext {
     });
     if (text === undefined) return;
     this.lastProgress = value;
-    if (this.#delivery.job) this.#save(text);
+    if (this.#delivery.job) this.#reporter.progress(text);
   }
 
   log(text: unknown): void {
-    if (this.#log) this.#log(text);
+    if (this.#reporter.log) this.#reporter.log(text);
     else addLine(this.#delivery, text);
   }
 
-  // These are bound, so that a handler can pass them on. As fields, they would keep a job from being cloned.
-  get memo(): NewerMembers['memo'] {
-    return (key, call, ...args) => this.#memos().memo(key, () => call(...args)) as Promise<never>;
-  }
-
-  set memo(value: NewerMembers['memo']) {
-    setOwn(this, 'memo', value);
-  }
-
-  get emit(): NewerMembers['emit'] {
-    return (this.#emit ??= (value) => this.#memos().emit(value));
-  }
-
-  set emit(value: NewerMembers['emit']) {
-    setOwn(this, 'emit', value);
-  }
-
-  /** Waits for the job's output, if it has any. It is static, so that a handler does not see it. */
-  static finish(job: Job): Promise<void> | undefined {
-    return #run in job ? job.#run?.store.finish() : undefined;
+  charge(amount: number): void {
+    const total = addCharge(this.#delivery.charge, amount);
+    if (!this.#delivery.takesCosts) return this.#transport.warnOnce('job.charge is ignored below feature level 10');
+    this.#delivery.charge = total;
+    this.#reporter.charge?.(total);
   }
 
   async results<R>(step: string): Promise<R[]> {
@@ -180,35 +172,18 @@ export class RunningJob implements JobContext {
 
   async add(step: string, calls: KeyedCalls): Promise<number> {
     const parameter = [this.#workflowId(), step];
-    let [added, bytes] = [0, 0];
-    let page: { call: JobCall; json: string }[] = [];
-    const flush = async (): Promise<void> => {
-      const jobs = await sendSplitting(page, (part) => {
-        const body = `{"receipt":${JSON.stringify(this.#delivery.receipt)},"jobs":[${part.map(({ json }) => json).join()}]}`;
-        return withQueues(
-          part.map(({ call }) => call.queue),
-          async () =>
-            (await this.#transport.call('POST /v1/workflows/{id}/steps/{step}/jobs', { parameter, body })).jobs,
-        );
-      });
-      added += jobs.filter(({ duplicate }) => !duplicate).length;
-      [page, bytes] = [[], 0];
-    };
-    for (const [key, call] of keyedCalls(calls)) {
-      const json = toJson(await call.encode(key));
-      page.push({ call, json });
-      bytes += Buffer.byteLength(json);
-      if (page.length === PAGE_JOBS_MAX || bytes >= PAGE_BYTES) await flush();
-    }
-    if (page.length > 0) await flush();
-    return added;
+    const jobs = await sendInPages(keyedCalls(calls), async (json) => {
+      const body = `{"receipt":${JSON.stringify(this.#delivery.receipt)},"jobs":${json}}`;
+      return (await this.#transport.call('POST /v1/workflows/{id}/steps/{step}/jobs', { parameter, body })).jobs;
+    });
+    return jobs.filter(({ duplicate }) => !duplicate).length;
   }
 
-  #memos(): Memos {
-    if (this.#run) return this.#run.memos;
-    const store = new RunStore(this.#transport, this.#delivery);
-    this.#run = { store, memos: new Memos(store, this.#transport.codec) };
-    return this.#run.memos;
+  #durable(): Durable {
+    const durable =
+      durables.get(this) ?? createDurable(new RunStore(this.#transport, this.#delivery), this.#transport.codec);
+    durables.set(this, durable);
+    return durable;
   }
 
   #workflowId(): string {
@@ -217,9 +192,9 @@ export class RunningJob implements JobContext {
   }
 }
 
-/** A program may keep its own value under the name of a newer member. */
-function setOwn(job: object, name: string, value: unknown): void {
-  Object.defineProperty(job, name, { value, writable: true, enumerable: true, configurable: true });
+/** @internal */
+export function addCharge(total: number | undefined, amount: number): number {
+  return Math.min((total ?? 0) + checkInteger("a charge's amount", amount, 0, CHARGE_MAX), CHARGE_MAX);
 }
 
 /** @internal */
@@ -252,7 +227,11 @@ export function encodeProgress(codec: Codec, value: unknown, warn: (text: string
  * A retry would produce the same value, so one that the broker cannot take dead-letters the job.
  * @internal
  */
-export function encodeValue(codec: Codec, what: keyof typeof BYTES_MAX, value: unknown): string | undefined {
+export function encodeValue(
+  codec: Pick<Codec, 'encode'>,
+  what: keyof typeof BYTES_MAX,
+  value: unknown,
+): string | undefined {
   if (value === undefined || value === null) return undefined;
   let text: string;
   try {

@@ -20,7 +20,9 @@ import { checkHandler } from '../queue.js';
 import { type RetryOptions, encodeRetries } from '../retries.js';
 import { checkOnTimeout } from '../worker/calls.js';
 import { insteadOf } from '../worker/details.js';
-import { type Job, type JobContext, RunningJob, encodeValue } from './context.js';
+import { running } from './blocking.js';
+import { type Job, type JobContext, encodeValue } from './context.js';
+import { durables } from './durable.js';
 import { describeIssues } from './issues.js';
 import type { Attempt, JobQueue } from './queue.js';
 import { DECLARE_OPTIONS, JobSender, type Send, type StandardSchema } from './sender.js';
@@ -87,31 +89,43 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
       timeoutMs,
       onTimeout: checkOnTimeout(options.onTimeout),
       schedule: (cron ?? everyMs) === undefined ? undefined : { cron, everyMs, timeZone, uniqueKey },
-      execute: (attempt, job) => this.#execute(attempt, job),
+      execute: (attempt, job) => this.#executeLanewayJob(attempt, job),
     });
   }
 
   /** Runs the handler here, without a broker. Its arguments and result pass through JSON and the checks of a worker. */
   async run(args: Args, job: Job = testJob()): Promise<R> {
     const data = fromJson(this.encodeArgs(args));
-    return fromJson((await this.#execute({ data }, job)) ?? 'null') as R;
+    return fromJson((await this.#executeLanewayJob({ data }, job)) ?? 'null') as R;
   }
 
-  async #execute(attempt: Attempt, job: Job): Promise<string | undefined> {
+  /** `warnInHandler` looks for the end of its name. */
+  async #executeLanewayJob(attempt: Attempt, job: Job): Promise<string | undefined> {
     const { name: queue, context } = this.#queue;
     const { data } = attempt;
     const operation = { kind: 'job', queue, name: this.name, data, attributes: job.attributes, job } as const;
+    let hasReturned = false;
+    running.jobs++;
     try {
-      const handle = (): unknown => this.#handle(attempt, data, job);
       const { middleware } = context;
-      const result = middleware.length > 0 ? (await around(middleware, operation, handle))?.value : await handle();
-      return encodeValue(context.transport.codec, 'result', result);
+      const handleLanewayJob = async (): Promise<unknown> => await this.#handle(attempt, data, job);
+      const result = await abandonable(
+        attempt,
+        middleware.length > 0
+          ? around(middleware, operation, handleLanewayJob).then((last) => last?.value)
+          : this.#handle(attempt, data, job),
+      );
+      const text = encodeValue(context.transport.codec, 'result', result);
+      hasReturned = true;
+      return text;
     } catch (error) {
       throw this.#givesUpOn(error) ? insteadOf(error, new DeadLetter(textOf(error), { cause: error })) : error;
     } finally {
+      running.jobs--;
+      const run = durables.get(job)?.run;
       // A handler may pass its job to another's `run`, and then go on.
-      const stored = attempt instanceof Delivery && RunningJob.finish(job);
-      if (stored) await stored;
+      if (run && attempt instanceof Delivery) await run.finish(hasReturned);
+      else run?.checkOutcome(false);
     }
   }
 
@@ -129,7 +143,7 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
 
   #start(attempt: Attempt, args: unknown, job: Job): unknown {
     const handler = this.#handler;
-    // Only a job that a test has written by hand lacks `log`, `memo` and `emit`.
+    // Only a job that a test has written by hand lacks the newer members.
     const handle = (): unknown => handler(args, job as JobContext);
     return attempt instanceof Delivery ? startHandler(attempt, handle) : handle();
   }
@@ -140,6 +154,15 @@ export class JobDefinition<Args = unknown, R = unknown> extends JobSender<Args, 
     if (isOneOf([RetryAfter, Postpone, Sleep, DeadLetter])) return false;
     return isOneOf(giveUpOn) || (retryOn !== undefined && !isOneOf(retryOn));
   }
+}
+
+/** Lets a suspended run end although its handler does not. The worker command has its own promise for that. */
+function abandonable(attempt: Attempt, result: unknown): unknown {
+  if (attempt.abandon || !(result instanceof Promise)) return result;
+  return new Promise((resolve, reject) => {
+    attempt.abandon = reject;
+    result.then(resolve, reject);
+  });
 }
 
 function checkJobOptions(options: JobOptions): void {

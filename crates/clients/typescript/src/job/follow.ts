@@ -11,12 +11,22 @@ import type * as wire from '../wire.js';
 
 /** The broker sends a comment every five seconds. */
 const SILENCE_MS_MAX = 15_000;
-const KINDS = ['start', 'output', 'progress', 'log', 'end'];
+const KINDS = ['start', 'output', 'progress', 'log', 'wait', 'resume', 'end'];
 
 /** What `follow` yields. `R` is the type of the job's result, and times are in RFC 3339. */
 export type JobEvent<R = unknown> = { readonly id: string } & (
   | /** Discard the earlier output. That of stored memos comes again, as `repeated`. */
-    { readonly kind: 'start'; readonly attempt: number; readonly at: string }
+    {
+      readonly kind: 'start';
+      readonly attempt: number;
+      readonly at: string;
+    } /** The job sleeps, until `at` at the latest. After a plain `Sleep` it has no `waits`. */
+  | {
+      readonly kind: 'wait';
+      readonly waits?: readonly wire.OpenWait[];
+      readonly at: string;
+    } /** A run continues the attempt, as after a wait. Keep the output. */
+  | { readonly kind: 'resume'; readonly attempt: number; readonly at: string }
   | { readonly kind: 'output'; readonly value: unknown; readonly repeated?: boolean }
   | { readonly kind: 'progress'; readonly value: unknown }
   | { readonly kind: 'log'; readonly text: string; readonly attempt: number; readonly at: string }

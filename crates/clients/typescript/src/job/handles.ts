@@ -8,8 +8,10 @@ import { JobError, LanewayError, checkInteger, checkName, checkOptions, invalid 
 import { testMode } from '../testing/switches.js';
 import type { Transport } from '../transport.js';
 import type * as wire from '../wire.js';
+import { running, warnInHandler } from './blocking.js';
 import { type FollowOptions, type JobEvent, follow } from './follow.js';
 import { Statuses } from './statuses.js';
+import type { ChildEnd } from './store.js';
 
 const PAGE_SIZE = 100;
 const PENDING_POLL_MS = 250;
@@ -67,6 +69,7 @@ export class JobHandle<R = unknown> {
 
   /** Waits for the job's end, and throws `JobError` unless it succeeded. A handler that returned nothing gives null. */
   async result(options: WaitOptions = {}): Promise<R> {
+    if (running.jobs > 0) await warnInHandler(this.#transport);
     return resultOf(this.id, await this.#wait(options)) as R;
   }
 
@@ -79,20 +82,37 @@ export class JobHandle<R = unknown> {
     yield* follow(this.#transport, this.id, options) as AsyncGenerator<JobEvent<R>>;
   }
 
-  /** Removes the job's message, also while it runs. Returns false if the job has succeeded. */
-  cancel(): Promise<boolean> {
-    return unlessEnded(this.#transport.call('POST /v1/jobs/{id}/cancel', { parameter: this.id, body: '{}' }));
+  /** Removes the job's message, also while it runs, and cancels its descendants. Returns false if the job has succeeded. */
+  async cancel(): Promise<boolean> {
+    const request = { parameter: this.id, body: '{}' };
+    const isCancelled = await unlessEnded(this.#transport.call('POST /v1/jobs/{id}/cancel', request));
+    if (testMode.standIn) await testMode.standIn.resume(this.id);
+    return isCancelled;
   }
 
   /**
-   * Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.wakeValue`. It throws an error
-   * with the code `job_ended` if the job has ended.
+   * Gives up to 64 KiB of JSON to the job's `waitFor` with this name, also before the job reaches it. Returns false if
+   * that changed nothing, because the name has a value or its wait has timed out.
    */
-  async wake(value: unknown = null): Promise<void> {
-    const body = `{"signal":${this.#transport.codec.encode(value)}}`;
+  wake(value: unknown, options: { name: string }): Promise<boolean>;
+  /**
+   * Ends the job's `Sleep`, or else its next one, and gives it up to 4 KiB of JSON as `job.wakeValue`. Either form throws
+   * an error with the code `job_ended` if the job has ended.
+   */
+  wake(value?: unknown): Promise<void>;
+  async wake(value: unknown = null, options?: { name: string }): Promise<boolean | void> {
+    if (options !== undefined) checkOptions('wake', options, ['name']);
+    const name = options ? `,"name":${JSON.stringify(checkName("a wait's name", options.name))}` : '';
+    const body = `{"signal":${this.#transport.codec.encode(value)}${name}}`;
     const headers = { 'idempotency-key': randomUUID() };
-    await this.#transport.call('POST /v1/jobs/{id}/wake', { parameter: this.id, body, headers });
+    try {
+      await this.#transport.call('POST /v1/jobs/{id}/wake', { parameter: this.id, body, headers });
+    } catch (error) {
+      if (error instanceof LanewayError && ['already_woken', 'wait_timed_out'].includes(error.code)) return false;
+      throw error;
+    }
     if (testMode.standIn) await testMode.standIn.resume(this.id);
+    return options && true;
   }
 
   /** A pending job has the delivery timeout to appear. */
@@ -186,11 +206,16 @@ export async function* listJobs(transport: Transport, filter: JobFilter): AsyncG
 }
 
 /** @internal */
-export function resultOf(jobId: string, { state, result, reason, error }: wire.Job): unknown {
-  if (state === 'succeeded') return result;
+export function resultOf(jobId: string, job: wire.Job): unknown {
+  if (job.state === 'succeeded') return job.result;
+  throw failureOf(jobId, job);
+}
+
+/** @internal */
+export function failureOf(jobId: string, { state, reason, error }: ChildEnd): JobError {
   const text = `job ${jobId} ${state === 'failed' ? `failed (${reason})` : `was ${state}`}${error ? `: ${error}` : ''}`;
   const details = { jobId, state, reason: reason ?? undefined, error: error ?? undefined };
-  throw Object.assign(new JobError(text, { code: `job_${state}` }), details);
+  return Object.assign(new JobError(text, { code: `job_${state}` }), details);
 }
 
 /** @internal */

@@ -15,7 +15,7 @@ import { createDeadLetterQueue, createWithDefaults } from './defaults.js';
 export const KEEP_MS = 24 * 3_600_000;
 
 /** @internal */
-export type Attempt = Partial<Pick<Delivery<string>, 'data' | 'scope'>>;
+export type Attempt = Partial<Pick<Delivery<string>, 'data' | 'scope' | 'abandon'>>;
 
 /**
  * What a worker needs of a declared job.

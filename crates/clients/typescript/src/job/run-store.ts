@@ -1,4 +1,4 @@
-/** The memos and the output of one run of a job, on their way to and from the broker. */
+/** The memos, output, waits and children of one run of a job, on their way to and from the broker. */
 
 import { nextTurn, sleep } from '../clock.js';
 import { DeadLetter, LanewayError, Postpone, errorOf, textOf } from '../errors.js';
@@ -7,7 +7,10 @@ import type { Delivery } from '../message.js';
 import { isTooLarge, sendSplitting } from '../split.js';
 import { testMode } from '../testing/switches.js';
 import { type Transport, backoffMs } from '../transport.js';
-import type { List, Store, StoredMemo } from './memos.js';
+import type { NewWait, Routes, WaitOutcome } from '../wire.js';
+import { type JobCall, sendInPages } from './call.js';
+import { runEnded } from './run.js';
+import type { ChildEnd, List, Store, StoredMemo } from './store.js';
 
 /** The broker's limits. */
 const ENTRIES_MAX = 1_000;
@@ -36,6 +39,9 @@ export class RunStore implements Store {
   readonly #delivery: Delivery<string>;
   readonly #lengths: Record<List, number>;
   #memos: Promise<Map<string, StoredMemo>> | undefined;
+  #outcomes: Promise<Map<string, WaitOutcome>> | undefined;
+  /** A key has no list while its children run. */
+  #children: Promise<Map<string, ChildEnd[] | undefined>> | undefined;
   readonly #unstored: Entry[] = [];
   #unstoredBytes = 0;
   #writing: Promise<void> | undefined;
@@ -46,13 +52,22 @@ export class RunStore implements Store {
 
   constructor(transport: Transport, delivery: Delivery<string>) {
     if (!delivery.job)
-      this.#refusal = new LanewayError('this job has no record for memos or output: send it with keepMs', {
+      this.#refusal = new LanewayError('this job has no record for memos, output or waits: send it with keepMs', {
         code: 'no_record',
       });
     this.#transport = transport;
     this.#delivery = delivery;
     this.#lengths = { output: delivery.job?.outputs ?? 0, memos: delivery.job?.memos ?? 0 };
     this.nextPlace = this.#lengths.output;
+  }
+
+  get takesResets(): boolean {
+    // Both came with feature level 10.
+    return this.#delivery.takesCosts;
+  }
+
+  get signal(): AbortSignal {
+    return this.#delivery.signal;
   }
 
   check(list: List): void {
@@ -63,12 +78,14 @@ export class RunStore implements Store {
 
   fail(error: unknown): Error {
     const { code } = error as LanewayError;
-    if (code === 'receipt_expired' || code === 'invalid_receipt') {
+    if (isLeaseLost(error)) {
       this.#isLost = true;
       this.#delivery.cancel((this.#error ??= new LanewayError('the lease has ended', { code: 'lease_lost' })));
     } else if (code === 'payload_too_large' || isTooLarge(error)) {
       // Another attempt would meet the same limit.
       this.#error ??= new DeadLetter(`payload_too_large: ${textOf(error)}`);
+    } else if (code === 'invalid_request' && (error as LanewayError).status === 400) {
+      this.#error ??= new DeadLetter(`the broker refuses a memo or an emitted value: ${textOf(error)}`);
     }
     return (this.#error ??= error as Error);
   }
@@ -88,27 +105,92 @@ export class RunStore implements Store {
     return new Promise((resolve, reject) => (entry.onStored = (error) => (error ? reject(error) : resolve())));
   }
 
+  async outcome({ key, kind }: NewWait): Promise<WaitOutcome | undefined> {
+    return (await (this.#outcomes ??= this.#readOutcomes().catch(this.#explain))).get(`${kind} ${key}`);
+  }
+
+  async children(key: string, calls: readonly JobCall[]): Promise<ChildEnd[] | undefined> {
+    const known = await (this.#children ??= this.#readChildren().catch(this.#explain));
+    if (known.has(key)) return known.get(key);
+    const { queue, receipt } = this.#delivery;
+    const head = JSON.stringify({ receipt, key, count: calls.length }).slice(0, -1);
+    await sendInPages(
+      calls.map((call) => [undefined, call]),
+      async (jobs, at) => {
+        const request = { parameter: queue, body: `${head},"at":${at},"jobs":${jobs}}` };
+        return (await this.#retry(() => this.#transport.request('POST /v1/queues/{id}/children', request))).jobs;
+      },
+    );
+    return undefined;
+  }
+
+  abandon(error: Error): boolean {
+    this.#delivery.abandon?.(error);
+    return true;
+  }
+
   /** The outcome ends the lease, so the output must be stored first. It throws what replaces that outcome. */
   async finish(): Promise<void> {
     while (this.#writing && !this.#delivery.signal.aborted) await this.#writing;
     const error = this.#error;
-    this.#error ??= new LanewayError("the job's handler has returned, so it can store no more", { code: 'run_ended' });
+    this.#error ??= runEnded();
     // The broker refuses this too, and the worker logs the job as cancelled and not as failed.
     if (this.#isLost) throw new Postpone(0);
     if (error && !this.#delivery.signal.aborted) throw error;
   }
 
+  /** An older node does not know the request. Another attempt may come after the upgrade. */
+  readonly #explain = (cause: unknown): never => {
+    if (this.#delivery.takesCosts || ![400, 404].includes((cause as LanewayError).status ?? 0)) throw cause;
+    const text =
+      'waits and children need feature level 10: upgrade the brokers, then run "laneway ctl cluster finalize"';
+    throw new LanewayError(text, { code: 'feature_level_too_low', cause });
+  };
+
   async #readMemos(): Promise<Map<string, StoredMemo>> {
-    const { queue, receipt, job } = this.#delivery;
     const memos = new Map<string, StoredMemo>();
-    for (let cursor: string | undefined, hasMore = Boolean(job?.memos); hasMore; hasMore = cursor !== undefined) {
-      const request = { parameter: queue, body: { receipt, ...(cursor && { cursor }) } };
-      const page = await this.#retry(() => this.#transport.request('POST /v1/queues/{id}/memos', request));
+    if (!this.#delivery.job?.memos) return memos;
+    for await (const page of this.#pages('POST /v1/queues/{id}/memos'))
       for (const { key, value, output } of page.memos)
         memos.set(key, { text: toJson(value ?? null), output: output ?? [] });
-      cursor = page.nextCursor ?? undefined;
-    }
     return memos;
+  }
+
+  async #readOutcomes(): Promise<Map<string, WaitOutcome>> {
+    const outcomes = new Map<string, WaitOutcome>();
+    for await (const page of this.#pages('POST /v1/queues/{id}/memos', { waits: true }))
+      for (const outcome of page.outcomes ?? []) outcomes.set(`${outcome.kind} ${outcome.key}`, outcome);
+    return outcomes;
+  }
+
+  async #readChildren(): Promise<Map<string, ChildEnd[] | undefined>> {
+    const known = new Map<string, ChildEnd[] | undefined>();
+    const lists = new Map<string, { ends: ChildEnd[]; seen: number }>();
+    for await (const page of this.#pages('POST /v1/queues/{id}/child-results')) {
+      for (const key of page.pending ?? []) known.set(key, undefined);
+      for (const { key, index, count, job } of page.children) {
+        const list = lists.get(key) ?? { ends: [], seen: 0 };
+        lists.set(key, list);
+        list.ends[index] = job;
+        // A child can be replayed between two pages.
+        known.set(key, ++list.seen === count ? list.ends : undefined);
+      }
+    }
+    return known;
+  }
+
+  async *#pages<R extends `POST /v1/queues/{id}/${'memos' | 'child-results'}`>(
+    route: R,
+    fields?: { waits: true },
+  ): AsyncGenerator<Routes[R]['response']> {
+    const { queue, receipt } = this.#delivery;
+    let cursor: string | undefined;
+    do {
+      const request = { parameter: queue, body: JSON.stringify({ receipt, ...fields, cursor }) };
+      const page = await this.#retry(() => this.#transport.request(route, request));
+      yield page;
+      cursor = page.nextCursor ?? undefined;
+    } while (cursor);
   }
 
   async #write(): Promise<void> {
@@ -152,16 +234,21 @@ export class RunStore implements Store {
       try {
         return await request();
       } catch (error) {
+        if (isLeaseLost(error)) throw this.fail(error);
         if (!(error instanceof LanewayError) || !error.retryable) throw error;
         this.#delivery.throwIfCancelled();
         if (!hasWarned && (hasWarned = ['storage_full', 'limit_reached'].includes(error.code)))
           this.#transport.warn(
-            `job ${this.#delivery.job?.id} waits for room for its memos or output: ${error.message}`,
+            `job ${this.#delivery.job?.id} waits for room for its memos, output or children: ${error.message}`,
           );
         await sleep(backoffMs(failures));
       }
     }
   }
+}
+
+function isLeaseLost(error: unknown): boolean {
+  return ['receipt_expired', 'invalid_receipt'].includes((error as LanewayError).code);
 }
 
 let tick: Promise<unknown> | undefined;
@@ -191,13 +278,18 @@ async function append(transport: Transport, queue: string, added: readonly strin
     const items: string[] = [];
     const results = nextTurn().then(() => {
       if (open.get(queue)?.items === items) open.delete(queue);
-      return sendSplitting(items, (part) => post(transport, queue, part));
+      return sendSplitting(items, (part) => post(transport, queue, part), mayBeOneItem);
     });
     open.set(queue, (request = { items, bytes: 0, results }));
   }
   request.bytes += bytes;
   const end = request.items.push(...added);
   return (await request.results).slice(end - added.length, end);
+}
+
+/** One job's value can make the broker refuse a whole request. */
+function mayBeOneItem(error: unknown): boolean {
+  return isTooLarge(error) || (error as LanewayError).status === 400;
 }
 
 async function post(transport: Transport, queue: string, items: readonly string[]): Promise<Results> {
@@ -210,7 +302,7 @@ async function post(transport: Transport, queue: string, items: readonly string[
       return error.retryable ? Object.assign(failure, { retryable: true }) : failure;
     });
   } catch (error) {
-    if (isTooLarge(error) && items.length > 1) throw error;
+    if (mayBeOneItem(error) && items.length > 1) throw error;
     return items.map(() => error as LanewayError);
   }
 }

@@ -7,9 +7,10 @@ import { RawJson, toJson } from '../json.js';
 import { type AwaitedSend, SEND_WAIT_MS } from '../producer.js';
 import { toSeconds } from '../queue.js';
 import { type Retries, type RetryOptions, encodeRetries } from '../retries.js';
-import type { MessageSendOptions } from '../send-options.js';
+import { type MessageSendOptions, checkCost } from '../send-options.js';
 import { testMode } from '../testing/switches.js';
 import type { Job } from '../wire.js';
+import { running, warnInHandler } from './blocking.js';
 import { JobCall, type JobCallOptions } from './call.js';
 import { JobHandle, type WaitOptions, checkWait, poll, resultOf } from './handles.js';
 import { type Issue, describeIssues } from './issues.js';
@@ -88,6 +89,7 @@ export class JobSender<Args = unknown, R = unknown> {
     checkWait({ timeoutMs });
     const startedAt = performance.now();
     const { jobId, status } = await this.#store(args, others, (timeoutMs ?? Infinity) >= SEND_WAIT_MS);
+    if (running.jobs > 0) await warnInHandler(this.#queue.context.transport);
     const wait = (): Promise<Job> =>
       poll(this.#queue.context.transport, 'GET /v1/jobs/{id}', jobId, { timeoutMs }, startedAt);
     try {
@@ -114,14 +116,15 @@ export class JobSender<Args = unknown, R = unknown> {
     return { id, jobId, duplicate, status };
   }
 
-  /** The job as part of a workflow, a transaction or an outbox row. It makes no request. */
+  /** The job as a child, or as part of a workflow, a transaction or an outbox row. It makes no request. */
   call(args: Args, options: JobCallOptions = {}): JobCall<R> {
-    checkOptions("a job's call", options, ['delayMs', 'priority', 'attributes', 'maxAttempts', 'backoff']);
+    checkOptions("a job's call", options, ['delayMs', 'priority', 'attributes', 'maxAttempts', 'backoff', 'cost']);
     const wire = {
       queue: this.#queue.name,
       body: this.encodeArgs(args),
       attributes: namedAttributes(this.name, options.attributes),
       priority: options.priority,
+      cost: checkCost(options.cost),
       delay: toSeconds('delayMs', options.delayMs),
       ...encodeRetries(options),
     };

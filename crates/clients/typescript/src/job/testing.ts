@@ -1,13 +1,15 @@
 /** Lets a test run a job without a broker. */
 
 import { Codec } from '../codec.js';
-import { checkOptions, invalid, printable } from '../errors.js';
+import { JobError, WaitTimeout, checkOptions, invalid, printable } from '../errors.js';
 import { fromJson } from '../from-json.js';
 import { toJson } from '../json.js';
+import type { OutputEntry } from '../wire.js';
 import { lineOf } from '../worker/job-log.js';
 import type { JobCall } from './call.js';
-import { type Job, type JobContext, encodeProgress, keyedCalls } from './context.js';
-import { Memos, type Store } from './memos.js';
+import { type Job, type JobContext, addCharge, encodeProgress, keyedCalls } from './context.js';
+import { createDurable, durables } from './durable.js';
+import type { ChildEnd, Store } from './store.js';
 
 /** A test's job does not warn of values that change. */
 const QUIET = new Codec(() => undefined);
@@ -26,10 +28,15 @@ export interface TestJob extends Job {
 
 /** These are no members of `TestJob`, to which a program may have added its own. */
 type Stored = {
-  /** The stored values by key. Give them to `testJob` to skip those calls. */
+  /**
+   * The stored values by key. Give them to `testJob` to skip those calls. They also decide waits, sleeps and children,
+   * where a `WaitTimeout` or `JobError` stands for that outcome.
+   */
   readonly memos: Record<string, unknown>;
   /** What the handler has given to `emit`, after JSON. */
   readonly emitted: unknown[];
+  /** The sum of what the handler has given to `charge`. */
+  readonly charged?: number;
 };
 
 /** The second argument of a job's `run`. */
@@ -56,7 +63,9 @@ export function testJob(
   const { results = {}, ...given } = fields;
   const logged: string[] = [];
   const stored: Stored = { memos: { ...fields.memos }, emitted: [] };
-  const memos = new Memos(inMemory(stored), QUIET);
+  const signal = given.signal ?? new AbortController().signal;
+  const lone = new Set<string>();
+  const durable = createDurable(inMemory(stored, signal, lone), QUIET);
   let hasWarned = false;
   const warn = (why: string): void => {
     if (!hasWarned) console.warn(`laneway: a test job ${printable(why)}`);
@@ -70,11 +79,13 @@ export function testJob(
     workflow: undefined,
     step: undefined,
     lastProgress: undefined,
-    signal: new AbortController().signal,
+    signal,
     ...given,
     ...stored,
-    memo: (key, call, ...args) => memos.memo(key, () => call(...args)) as Promise<never>,
-    emit: (value) => memos.emit(value),
+    ...durable.members,
+    // Its given value is the result itself, which may be an array.
+    child: (key, call, options) => (lone.add(key), durable.members.child(key, call, options)),
+    charge: (amount) => void Object.assign(job, { charged: addCharge(job.charged, amount) }),
     added: {},
     logged,
     log: (text) => void logged.push(lineOf(text)),
@@ -97,21 +108,48 @@ export function testJob(
       return known.size - before;
     },
   };
+  durables.set(job, durable);
   return job;
 }
 
-function inMemory({ memos, emitted }: Stored): Store {
-  const given = new Map(Object.entries(memos).map(([key, value]) => [key, { text: toJson(value), output: [] }]));
+/** `lone` has the keys of single children. */
+function inMemory({ memos, emitted }: Stored, signal: AbortSignal, lone: ReadonlySet<string>): Store {
+  const given = new Map(Object.entries(memos));
+  const texts = new Map([...given].map(([key, value]) => [key, { text: toJson(value ?? null), output: [] }]));
+  const output: unknown[] = [];
   return {
-    nextPlace: 0,
+    get nextPlace() {
+      return output.length;
+    },
+    takesResets: true,
+    signal,
     check: () => undefined,
     fail: (error) => error as Error,
-    load: () => Promise.resolve(given),
+    load: () => Promise.resolve(texts),
     add(list, text) {
-      const { key, value } = fromJson(text) as { key: string; value: unknown };
-      if (list === 'memos') memos[key] = value;
+      const { key, value, reset, repeat } = fromJson(text) as OutputEntry & { key: string };
+      if (list === 'memos') return void (memos[key] = value);
+      output.push(value);
+      if (reset) emitted.length = 0;
+      else if (repeat) for (const each of repeat.flatMap((span) => output.slice(...span))) emitted.push(each);
       else emitted.push(value);
       return undefined;
     },
+    outcome({ key }) {
+      const value = given.get(key);
+      return Promise.resolve(given.has(key) ? { value, timedOut: value instanceof WaitTimeout } : undefined);
+    },
+    async children(key, calls) {
+      for (const call of calls) await call.check();
+      if (!given.has(key)) return undefined;
+      return (lone.has(key) ? [given.get(key)] : (given.get(key) as unknown[])).map(endOf);
+    },
+    abandon: () => false,
+    finish: () => Promise.resolve(),
   };
+}
+
+function endOf(result: unknown): ChildEnd {
+  if (!(result instanceof JobError)) return { id: '', state: 'succeeded', result };
+  return { id: result.jobId ?? '', state: result.state ?? 'failed', reason: 'deadLettered', error: result.message };
 }

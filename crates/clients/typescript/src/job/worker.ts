@@ -106,7 +106,9 @@ export function findJob(queue: JobQueue, { attributes }: Message): Declared {
 
 export function inThisProcess({ context }: JobQueue, options: WorkOptions = {}): Executor {
   return (job, delivery, timeoutMs) => {
-    const running = new RunningJob(context.transport, job, delivery, (progress) => (delivery.progress = progress));
+    const running = new RunningJob(context.transport, job, delivery, {
+      progress: (json) => (delivery.progress = json),
+    });
     if (timeoutMs !== undefined) command.health?.noteCall(delivery, timeoutMs);
     const result = job.execute(delivery, running);
     const onTimeout = job.onTimeout ?? options.onTimeout;

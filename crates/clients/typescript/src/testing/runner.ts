@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { DeadLetter, LanewayError, Postpone, Sleep } from '../errors.js';
+import { DeadLetter, LanewayError, Postpone, Sleep, Suspended } from '../errors.js';
 import { fromJson } from '../from-json.js';
 import { maxAttemptsOf } from '../job/context.js';
 import { ATTEMPTS } from '../job/defaults.js';
@@ -13,6 +13,7 @@ import { type Failed, failable } from '../worker/batcher.js';
 import { originalOf } from '../worker/details.js';
 import { type Entry, type Flow, type Step, type Store, hasEnded, stepOf } from './store.js';
 import { batchHandlers } from './switches.js';
+import { cancelDescendants, hasOutcome, openWaits, timeOut } from './waits.js';
 
 /** Ends a job that sends or postpones itself for ever. */
 const ATTEMPTS_PER_SEND_MAX = 10_000;
@@ -85,8 +86,16 @@ export class Runner {
       if (++chain.attempts > ATTEMPTS_PER_SEND_MAX)
         throw new LanewayError(`one send has led to over ${ATTEMPTS_PER_SEND_MAX} attempts`, { code: 'test_mode' });
       await (queue && job ? attempt(queue, job, entry) : attemptBatch(entry));
+      if (entry.waits) await this.#runChildren(entry, chain);
     }
-    if (sent.state === 'failed') chain.errors.push(sent.error);
+    if (hasEnded(sent.state)) cancelDescendants(entry);
+    // A child's failure goes to its parent.
+    if (sent.state === 'failed' && !entry.parent) chain.errors.push(sent.error);
+  }
+
+  async #runChildren(entry: Entry, chain: Chain): Promise<void> {
+    for (const { sent } of [...entry.children.values()].flat()) await this.#runOnce(sent.id, chain);
+    if (entry.sent.state === 'waiting' && hasOutcome(entry)) entry.sent.state = 'ready';
   }
 
   async #runFlow(flow: Flow, chain: Chain): Promise<void> {
@@ -147,6 +156,16 @@ function noteFailure(sent: Entry['sent'], error: unknown, maxAttempts: number): 
   return error instanceof DeadLetter || sent.attempts >= maxAttempts ? 'failed' : 'ready';
 }
 
+function noteSleep(entry: Entry, sleep: Sleep): 'waiting' | 'ready' {
+  entry.sleeps = (entry.sleeps ?? 0) + 1;
+  entry.waits = sleep instanceof Suspended ? sleep.waits : undefined;
+  timeOut(entry);
+  if (entry.hasUnseenWake) return 'ready';
+  entry.signal = undefined;
+  entry.events.add('wait', { waits: openWaits(entry), at: new Date().toISOString() });
+  return 'waiting';
+}
+
 async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<void> {
   const { sent, body, workflow, step, events } = entry;
   const progress = entry.progress === undefined ? undefined : fromJson(entry.progress);
@@ -174,10 +193,12 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
       attempt: ++sent.attempts,
       job: record,
       keepsLog: true,
+      takesCosts: true,
     },
     sent.id,
   );
-  events.add('start', { attempt: sent.attempts, at: new Date().toISOString() });
+  events.start(sent.attempts, entry.resumes);
+  [entry.resumes, entry.waits] = [false, undefined];
   let state: typeof sent.state = 'succeeded';
   sent.state = 'running';
   try {
@@ -185,12 +206,10 @@ async function attempt(queue: JobQueue, job: Declared, entry: Entry): Promise<vo
     sent.result = fromJson(entry.result ?? 'null');
   } catch (error) {
     state = noteFailure(sent, error, maxAttemptsOf(job, delivery) ?? ATTEMPTS);
-    if (error instanceof Sleep) entry.sleeps = (entry.sleeps ?? 0) + 1;
-    if (error instanceof Sleep && !entry.hasUnseenWake) {
-      state = 'waiting';
-      entry.signal = undefined;
-    }
+    entry.resumes = error instanceof Sleep || error instanceof Postpone;
+    if (error instanceof Sleep) state = noteSleep(entry, error);
   }
+  if (state === 'succeeded') events.dropUnconfirmed();
   entry.progress = delivery.progress ?? entry.progress;
   if (delivery.progress) events.add('progress', { value: fromJson(delivery.progress) });
   if (delivery.log) {

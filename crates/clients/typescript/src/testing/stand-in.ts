@@ -8,6 +8,7 @@ import type * as wire from '../wire.js';
 import { testMode } from './switches.js';
 import { Runner } from './runner.js';
 import { type Entry, type Flow, Store, hasEnded, stepOf } from './store.js';
+import { cancelDescendants, hasOutcome, haveEnded, openWaits, wakeNamed } from './waits.js';
 
 type Push = Pick<wire.TransactionOperation, 'queue' | 'partition' | 'payload' | 'headers' | 'transactionId'>;
 
@@ -45,14 +46,15 @@ export class StandIn {
     if (this.store.messages.has(id)) await this.run([id]);
   }
 
-  /** Runs a job that was just woken, and the rest of its workflow. */
+  /** Runs a job that was just woken and the rest of its workflow, and then the ancestors that waited for its end. */
   async resume(id: string): Promise<void> {
-    const entry = this.store.jobs.get(id);
-    if (!entry || !isSleeping(entry)) return;
-    entry.sent.state = 'ready';
-    const ids = entry.workflow ? [id, entry.workflow] : [id];
-    this.#runner?.forget(ids);
-    await this.run(ids);
+    for (let entry = this.store.jobs.get(id); entry; entry = entry.parent) {
+      if (!isSleeping(entry) || !(entry.hasUnseenWake || hasOutcome(entry))) continue;
+      entry.sent.state = 'ready';
+      const ids = entry.workflow ? [entry.sent.id, entry.workflow] : [entry.sent.id];
+      this.#runner?.forget(ids);
+      await this.run(ids);
+    }
   }
 
   /** Comes before a wait for a job or workflow, which would otherwise last for ever. */
@@ -104,9 +106,17 @@ export class StandIn {
 
   /** A receipt is the job's id. */
   #runResponse(route: keyof wire.Routes, body: unknown): object | undefined {
-    if (route === 'POST /v1/queues/{id}/memos') {
-      const entry = this.store.jobs.get((body as wire.MemosRequest).receipt);
-      return entry && { memos: entry.events.memos };
+    const job = this.store.jobs.get((body as Partial<wire.MemosRequest> | undefined)?.receipt ?? '');
+    if (job && route === 'POST /v1/queues/{id}/memos')
+      return { memos: job.events.memos, outcomes: [...job.outcomes.values()].map(fromJson) };
+    if (job && route === 'POST /v1/queues/{id}/children')
+      return { jobs: this.store.addChildren(job, body as wire.SendChildrenRequest) };
+    if (job && route === 'POST /v1/queues/{id}/child-results') {
+      const ended = [...job.children].filter(([, list]) => haveEnded(list));
+      const children = ended.flatMap(([key, list]) =>
+        list.map((child, index) => ({ key, index, count: list.length, job: statusOfJob(child) })),
+      );
+      return { children };
     }
     if (route !== 'POST /v1/queues/{id}/append') return undefined;
     const results = (body as wire.AppendRequest).receipts.map((item) => {
@@ -168,6 +178,7 @@ export class StandIn {
         if (flow.state === 'succeeded') throw errorOf('job_ended', 'the workflow has succeeded', 409);
         for (const part of flow.steps.flatMap((each) => [each, ...each.jobs.map(({ sent }) => sent)]))
           if (!hasEnded(part.state)) part.state = 'cancelled';
+        flow.steps.flatMap(({ jobs }) => jobs).forEach(cancelDescendants);
         flow.state = 'cancelled';
         return statusOfFlow(flow);
       case 'GET /v1/workflows/{id}/steps/{step}/jobs': {
@@ -187,10 +198,12 @@ function jobResponse(route: keyof wire.Routes, entry: Entry, body: unknown): obj
   if (route === 'POST /v1/jobs/{id}/cancel') {
     if (entry.sent.state === 'succeeded') throw errorOf('job_ended', 'the job has succeeded', 409);
     entry.sent.state = 'cancelled';
+    cancelDescendants(entry);
   } else if (route === 'POST /v1/jobs/{id}/wake') {
     if (hasEnded(entry.sent.state)) throw errorOf('job_ended', `the job has ended as ${entry.sent.state}`, 409);
-    entry.signal = toJson((body as wire.WakeRequest).signal);
-    entry.hasUnseenWake = true;
+    const { name, signal } = body as wire.WakeRequest;
+    if (name) wakeNamed(entry, name, signal);
+    else [entry.signal, entry.hasUnseenWake] = [toJson(signal), true];
   } else if (route !== 'GET /v1/jobs/{id}') {
     return undefined;
   }
@@ -221,7 +234,7 @@ function statusOfJob(entry: Entry): wire.Job {
   const { id, queue, name, state, attempts, error } = sent;
   return {
     ...{ id, messageId: id, queue, name, state, attempts, sentAt, workflow, step },
-    ...(isSleeping(entry) && { sleeping: true }),
+    ...(isSleeping(entry) && { sleeping: true, waits: openWaits(entry) }),
     ...(entry.log && { log: entry.log }),
     result: fromJson(result ?? 'null'),
     progress: fromJson(progress ?? 'null'),

@@ -45,6 +45,14 @@ export interface Entry {
   signal?: string | undefined;
   hasUnseenWake?: boolean;
   sleeps?: number;
+  /** Whether its last run ended without using an attempt. */
+  resumes?: boolean;
+  /** What it sleeps on now. */
+  waits?: readonly wire.NewWait[] | undefined;
+  /** By kind and key, each as JSON text. */
+  readonly outcomes: Map<string, string>;
+  readonly children: Map<string, Entry[]>;
+  parent?: Entry;
 }
 
 /** @internal */
@@ -118,6 +126,21 @@ export class Store {
     });
   }
 
+  addChildren(parent: Entry, { key, at = 0, jobs }: wire.SendChildrenRequest): wire.AddedJob[] {
+    const children = parent.children.get(key) ?? [];
+    parent.children.set(key, children);
+    return jobs.map(({ queue, ...message }, index) => {
+      const duplicate = at + index in children;
+      const child = (children[at + index] ??= this.#insert(
+        queue,
+        { ...message, groupId: parent.sent.lane },
+        { isJob: true },
+      ));
+      child.parent = parent;
+      return { id: child.sent.id, duplicate };
+    });
+  }
+
   #insert(
     queue: string,
     { body, attributes = {}, groupId, ...options }: wire.SendMessage,
@@ -136,7 +159,15 @@ export class Store {
       result: undefined,
       error: undefined,
     };
-    const entry = { sent, body, sentAt: new Date().toISOString(), events: new Events(), ...kind };
+    const entry = {
+      sent,
+      body,
+      sentAt: new Date().toISOString(),
+      events: new Events(),
+      outcomes: new Map(),
+      children: new Map(),
+      ...kind,
+    };
     this.sent.push(sent);
     (kind.isJob ? this.jobs : this.messages).set(sent.id, entry);
     return entry;

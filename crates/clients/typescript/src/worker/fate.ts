@@ -1,6 +1,6 @@
 /** Decides what becomes of an attempt, without I/O or a clock. `crates/clients/fate-cases.json` has the cases. */
 
-import { DeadLetter, Postpone, RetryAfter, Sleep, textOf } from '../errors.js';
+import { DeadLetter, Postpone, RetryAfter, Sleep, Suspended, textOf } from '../errors.js';
 import type { NackReason, ReceivedJob } from '../wire.js';
 import type { Failed } from './batcher.js';
 import { detailsOf, insteadOf, isUnknownJob } from './details.js';
@@ -53,7 +53,10 @@ export function fateOf(attempt: Attempt, ended: Failed): Fate {
   if (!ended && (!declared || !interrupted || attempt.isCommitted)) return { ending: undefined };
   if (attempt.isCommitted) return { ending: undefined, failed: ended, warns: true };
   let thrown = ended && declared ? applyDeclaration(attempt, declared, ended.thrown) : ended?.thrown;
-  if (thrown instanceof Sleep && job && !isLost) return { ending: { action: 'sleep', delayMs: thrown.delayMs } };
+  if (thrown instanceof Sleep && job && !isLost) {
+    const waits = thrown instanceof Suspended ? thrown.waits : undefined;
+    return { ending: { action: 'sleep', delayMs: thrown.delayMs, waits } };
+  }
   // An attempt that has timed out has failed, even if a stop ends the wait for its handler.
   if (interrupted && !(interrupted === 'shutdown' && attempt.hasTimedOut)) {
     const startsOnce = declared && (job?.maxAttempts ?? declared.maxAttempts) === 1;
@@ -66,11 +69,10 @@ export function fateOf(attempt: Attempt, ended: Failed): Fate {
   const error = thrown instanceof Sleep ? NO_SLEEP : textOf(thrown).slice(0, ERROR_CHARS_MAX);
   const failed = { thrown };
   const reason = reasonOf(thrown, error);
-  if (thrown instanceof RetryAfter)
-    return {
-      ending: { action: 'fail', error, details: detailsOf(thrown.cause), delayMs: thrown.delayMs, reason },
-      failed,
-    };
+  if (thrown instanceof RetryAfter) {
+    const { delayMs, pause } = thrown;
+    return { ending: { action: 'fail', error, details: detailsOf(thrown.cause), delayMs, reason, pause }, failed };
+  }
   const details = detailsOf(thrown);
   if (thrown instanceof DeadLetter && !job?.keepsRetrying)
     return { ending: { action: 'deadLetter', error, details }, failed };
@@ -91,6 +93,8 @@ function applyDeclaration({ number, job, start }: Attempt, declared: Declaration
   if (start === 'refused') return new Postpone(UNCONFIRMED_DELAY_MS);
   // The broker would deliver a dead letter again at once.
   if (!declared.canDeadLetter) return error instanceof DeadLetter ? insteadOf(error, new Error(textOf(error))) : error;
+  // A dead letter cannot carry the pause, and the broker knows this limit.
+  if (error instanceof RetryAfter && error.pause && job?.maxAttempts) return error;
   // A send's own limit is left to the broker.
   const isDeclared = (job?.maxAttempts ?? declared.maxAttempts) === declared.maxAttempts;
   const isSpent = isDeclared && number >= (attemptLimitOf(declared.maxAttempts, job) ?? Infinity);

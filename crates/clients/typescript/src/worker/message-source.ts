@@ -37,6 +37,7 @@ import {
 import { TUNING } from './tuning.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
+const WAITS_MAX = 1_000;
 /** For a job whose result or sleep was refused, in a queue without a dead-letter queue. */
 const REFUSED_DELAY_SECONDS = 60;
 /** Keeps the results and logs in one request to a few megabytes. */
@@ -138,7 +139,7 @@ export class MessageSource implements Source<string> {
     const { acks, prefetch, waitMs, node, signal } = receive;
     const { ack } = encode(acks);
     const hasLogs = ack.receipts.some(({ log }) => log);
-    const hasResults = hasLogs || ack.receipts.some(({ result }) => result !== undefined);
+    const hasResults = hasLogs || ack.receipts.some(({ result, charge }) => (result ?? charge) !== undefined);
     const json = JSON.stringify({
       maxMessages: receive.limit,
       onePerGroup: receive.onePerGroup || undefined,
@@ -166,7 +167,7 @@ export class MessageSource implements Source<string> {
       const results = body.acks?.map((result) => (result.error?.code === 'payload_too_large' ? undefined : result));
       const verdicts = ack.judge(Array<Verdict>(acks.length).fill('ok'), results);
       return {
-        deliveries: body.messages.map((message) => this.#delivery(message)),
+        deliveries: body.messages.map((message) => this.#delivery(message, hints?.takesCosts)),
         bytes: text.length,
         hints,
         verdicts,
@@ -272,7 +273,11 @@ export class MessageSource implements Source<string> {
     const fail = (delivery: Delivery<string>, why: string): Promise<SettleResult> => {
       const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result ?? '')} bytes ${why}`;
       delivery.onAck?.(false);
-      return this.#failRefused(delivery.job, { receipt: delivery.receipt, log: logOf(delivery) }, error);
+      return this.#failRefused(
+        delivery.job,
+        { receipt: delivery.receipt, log: logOf(delivery), charge: delivery.charge },
+        error,
+      );
     };
     try {
       const hasLogs = deliveries.some(({ log }) => log);
@@ -297,10 +302,14 @@ export class MessageSource implements Source<string> {
     const { results } = await post(receipts, (body) =>
       this.#transport.request('POST /v1/queues/{id}/sleep', { parameter: this.queue, body }),
     );
-    for (const [at, { receipt, log }] of receipts.entries()) {
+    for (const [at, { receipt, log, charge }] of receipts.entries()) {
       const error = results[at]?.error;
-      if (error?.code !== 'invalid_request') continue;
-      results[at] = await this.#failRefused(sleepers[at]?.job, { receipt, log }, `cannot sleep: ${error.message}`);
+      if (error?.code !== 'invalid_request' && error?.code !== 'payload_too_large') continue;
+      results[at] = await this.#failRefused(
+        sleepers[at]?.job,
+        { receipt, log, charge },
+        `cannot sleep: ${error.message}`,
+      );
     }
     return { results };
   }
@@ -308,7 +317,7 @@ export class MessageSource implements Source<string> {
   /** Another attempt would only be refused again. */
   async #failRefused(
     job: ReceivedJob | undefined,
-    item: Pick<Nack, 'receipt' | 'log'>,
+    item: Pick<Nack, 'receipt' | 'log' | 'charge'>,
     error: string,
   ): Promise<SettleResult> {
     this.#transport.warn(`queue ${JSON.stringify(this.queue)}: job ${job?.id} failed with ${error}`);
@@ -377,7 +386,10 @@ export class MessageSource implements Source<string> {
     return settlements.filter(({ batch }) => !batch.deliveries.some((delivery) => retried.includes(delivery)));
   }
 
-  #delivery({ messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage): Delivery<string> {
+  #delivery(
+    { messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage,
+    takesCosts: boolean | undefined,
+  ): Delivery<string> {
     const lane = groupId ?? undefined;
     return new Delivery(
       {
@@ -390,6 +402,7 @@ export class MessageSource implements Source<string> {
         attributes,
         job: job ?? undefined,
         keepsLog: Boolean(job),
+        takesCosts,
       },
       receipt,
     );
@@ -427,24 +440,33 @@ function encode(settlements: readonly Settlement<string>[]): {
     if (!ending) return;
     const [delivery, ...later] = batch.deliveries.slice(to);
     if (!delivery) return;
-    const [receipt, log] = [delivery.receipt, logOf(delivery)];
+    const { receipt, charge } = delivery;
+    const log = logOf(delivery);
     switch (ending.action) {
       case 'release': {
         const delay = ending.deferMs ? Math.ceil(ending.deferMs / 1000) : undefined;
         const interrupted = (delivery.job && ending.interrupted) || undefined;
-        items.release.add(owner, delay || log || interrupted ? { receipt, delay, log, interrupted } : receipt);
+        const isPlain = !(delay || log || interrupted) && charge === undefined;
+        items.release.add(owner, isPlain ? receipt : { receipt, delay, log, interrupted, charge });
         break;
       }
-      case 'sleep':
-        items.sleep.add(owner, { item: { receipt, delay: Math.ceil(ending.delayMs / 1000), log }, job: delivery.job });
+      case 'sleep': {
+        // The run that one of these starts reaches the others again.
+        const waits = ending.waits?.slice(0, WAITS_MAX);
+        const item = { receipt, delay: Math.ceil(ending.delayMs / 1000), waits, log, charge };
+        items.sleep.add(owner, { item, job: delivery.job });
         break;
+      }
       case 'fail': {
-        const delay = ending.delayMs && Math.min(Math.ceil(ending.delayMs / 1000), DELAY_SECONDS_MAX);
-        items.fail.add(owner, { receipt, error: ending.error, reason: ending.reason, delay, log, ...ending.details });
+        const { error, reason, details } = ending;
+        const pause = (ending.pause && delivery.takesCosts) || undefined;
+        const delayMs = pause ? ending.delayMs || 1 : ending.delayMs;
+        const delay = delayMs && Math.min(Math.ceil(delayMs / 1000), DELAY_SECONDS_MAX);
+        items.fail.add(owner, { receipt, error, reason, delay, pause, log, charge, ...details });
         break;
       }
       case 'deadLetter':
-        items.deadLetter.add(owner, { receipt, error: ending.error, log, ...ending.details });
+        items.deadLetter.add(owner, { receipt, error: ending.error, log, charge, ...ending.details });
         break;
       default:
         ending satisfies never;
@@ -457,8 +479,9 @@ function encode(settlements: readonly Settlement<string>[]): {
 function ackItems(deliveries: readonly Delivery<string>[], withLogs: boolean): string[] {
   return deliveries.map((delivery) => {
     const [receipt, log] = [JSON.stringify(delivery.receipt), withLogs ? logOf(delivery) : undefined];
-    if (delivery.result !== undefined) return withLog(`{"receipt":${receipt},"result":${delivery.result}}`, log);
-    return log ? withLog(`{"receipt":${receipt}}`, log) : receipt;
+    const result = delivery.result === undefined ? '' : `,"result":${delivery.result}`;
+    const charge = delivery.charge === undefined ? '' : `,"charge":${delivery.charge}`;
+    return result || charge || log ? withLog(`{"receipt":${receipt}${result}${charge}}`, log) : receipt;
   });
 }
 

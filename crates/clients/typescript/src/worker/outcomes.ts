@@ -34,6 +34,7 @@ export class Outcomes<R> {
   readonly #unacked = new Map<Delivery<R>, number>();
   readonly #unknownNames = new Set<string>();
   #hasWarnedOfRetries = false;
+  #hasWarnedOfPause = false;
 
   constructor(settings: WorkerSettings, warn: (text: string) => void) {
     this.#settings = settings;
@@ -79,6 +80,7 @@ export class Outcomes<R> {
     if (ending && failed && this.#settings.log.takesErrors)
       delivery.onDeadLetter = (isCertain) =>
         delivery.scope?.runInAsyncScope(() => this.#logLastFailure(delivery, failed.thrown, isCertain));
+    if (ending?.action === 'fail' && ending.pause && !delivery.takesCosts) this.#warnOfPause();
     const isUnknown = ending?.action === 'fail' && ending.reason === 'unknownJob';
     if (isUnknown) this.#warnOfUnknown(delivery);
     else if (ending?.action === 'fail' && delivery.job?.keepsRetrying) this.#warnOfRetries(delivery);
@@ -92,6 +94,12 @@ export class Outcomes<R> {
     if (this.#unknownNames.has(name) || this.#unknownNames.size >= UNKNOWN_NAMES_MAX) return;
     this.#unknownNames.add(name);
     this.#warn(`unknown job ${name}; if another service declares it, give each service its own queue`);
+  }
+
+  #warnOfPause(): void {
+    if (!this.#hasWarnedOfPause)
+      this.#warn("RetryAfter's pause is ignored: it needs a message queue and feature level 10");
+    this.#hasWarnedOfPause = true;
   }
 
   #warnOfRetries({ queue }: Delivery<R>): void {

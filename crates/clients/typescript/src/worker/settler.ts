@@ -134,5 +134,10 @@ export class Settler<R> {
 }
 
 function fitsReceive({ ending, deliveries }: Batch<unknown>, takesResults = false): boolean {
-  return !ending && deliveries.every(({ result, progress, log }) => !progress && (takesResults || !(result || log)));
+  return (
+    !ending &&
+    deliveries.every(
+      ({ result, progress, log, charge }) => !progress && (takesResults || !(result || log || charge !== undefined)),
+    )
+  );
 }

@@ -1,7 +1,7 @@
 /** What a worker needs of a kind of queue. */
 
 import type { Delivery } from '../message.js';
-import type { NackReason, WorkerHints } from '../wire.js';
+import type { NackReason, NewWait, WorkerHints } from '../wire.js';
 import type { ErrorDetails } from './details.js';
 
 export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
@@ -10,13 +10,14 @@ export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 export type Ending =
   // The worker waits for `delayMs` before the release, and the broker for `deferMs` after it.
   | { readonly action: 'release'; readonly delayMs?: number; readonly deferMs?: number; readonly interrupted?: boolean }
-  | { readonly action: 'sleep'; readonly delayMs: number }
+  | { readonly action: 'sleep'; readonly delayMs: number; readonly waits?: readonly NewWait[] }
   | {
       readonly action: 'fail';
       readonly error: string;
       readonly details?: ErrorDetails;
       readonly delayMs?: number;
       readonly reason?: NackReason;
+      readonly pause?: boolean;
     }
   | { readonly action: 'deadLetter'; readonly error: string; readonly details: ErrorDetails };
 
