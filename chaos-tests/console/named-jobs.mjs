@@ -81,8 +81,8 @@ export async function namedJobs(cluster, tab) {
     await tab.confirm('Replay job', 'all its attempts again');
     await tab.sees('It waits for a worker', '.timeline');
     await ack(await receive());
-    await tab.click('button', 'Refresh');
     await tab.sees('A later attempt succeeded');
+    assert.match(await page.locator('.timeline').innerText(), /Attempt 2 failed.*Replayed.*succeeded/s);
   });
 
   await tab.scenario('why this workflow waits', async () => {

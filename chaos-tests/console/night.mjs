@@ -171,7 +171,7 @@ export async function night(cluster, tab) {
   await ask('approve this job', async () => {
     await find(refund);
     await tab.sees('It sleeps');
-    await tab.confirm('Wake job', 'Wake this job?', { Signal: '"yes"' });
+    await tab.confirm('Wake job', 'Wake this job?', { Value: '"yes"' });
     const woken = await receive();
     assert.equal(woken.job.signal, 'yes');
     await cluster.api(`${PATH}/ack`, { receipts: [woken.receipt] });

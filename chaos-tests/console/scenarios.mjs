@@ -5,6 +5,7 @@ import assert from 'node:assert/strict';
 import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
+import { jobPage } from './job-page.mjs';
 import { jobs } from './jobs.mjs';
 import { longJobs } from './long-jobs.mjs';
 import { lookup } from './lookup.mjs';
@@ -12,6 +13,7 @@ import { namedJobs } from './named-jobs.mjs';
 import { night } from './night.mjs';
 import { outages } from './outages.mjs';
 import { stateStore } from './state.mjs';
+import { waits } from './waits.mjs';
 import { collect, laneWorker, messageWorker, realmWorker } from './workers.mjs';
 import { workflows } from './workflows.mjs';
 
@@ -153,6 +155,8 @@ await lookup(cluster, tab);
 await workflows(cluster, tab);
 await namedJobs(cluster, tab);
 await longJobs(cluster, tab);
+await jobPage(cluster, tab);
+await waits(cluster, tab);
 await night(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {

@@ -12,6 +12,17 @@ export function all(selector, type, parent = document) {
 }
 
 /**
+ * Keeps the end of each log and output in view during a change, unless the user has scrolled away from it.
+ * @param {() => void} change
+ */
+export function following(change) {
+  const boxes = () => all('[data-follows]', HTMLElement);
+  const scrolledAway = boxes().filter((box) => box.scrollHeight - box.scrollTop - box.clientHeight >= 8);
+  change();
+  for (const box of boxes()) if (!scrolledAway.includes(box)) box.scrollTop = box.scrollHeight;
+}
+
+/**
  * Gives `current` the children of `next`. Matching nodes are kept, and with them focus, typed text and selections.
  * An element with `data-scripted` keeps its own children.
  * @param {Node} current

@@ -1,6 +1,6 @@
 // Follows the events of the job on the screen. It shows the output as text, and any other event updates the view.
 
-import { all } from './dom.mjs';
+import { all, following } from './dom.mjs';
 import { isWatched, shownProject, update } from './navigation.mjs';
 import { messageOf, request } from './session.mjs';
 
@@ -112,18 +112,22 @@ function parse(json) {
 
 function drawSoon() {
   cancelAnimationFrame(frame);
-  frame = requestAnimationFrame(() => isWatched() && draw());
+  frame = requestAnimationFrame(draw);
 }
 
 function draw() {
   const [output] = all('#output', HTMLElement);
   if (!output || !current) return;
   const text = current.text.replace(INVISIBLE, (character) => `\\u{${character.charCodeAt(0).toString(16)}}`);
-  const isAtEnd = output.scrollHeight - output.scrollTop - output.clientHeight < 8;
+  // The page of a job that has ended has no updates to freeze.
+  const isFrozen = !current.endedAt && !isWatched() && text !== output.textContent;
   const node = output.firstChild;
-  // Appending keeps the user's selection.
-  if (node instanceof Text && text.startsWith(node.data)) node.appendData(text.slice(node.length));
-  else output.textContent = text;
-  if (isAtEnd) output.scrollTop = output.scrollHeight;
-  for (const note of all('#output-note', HTMLElement)) note.textContent = current.error || (current.isCut ? 'Only its end is shown.' : '');
+  following(() => {
+    if (isFrozen) return;
+    // Appending keeps the user's selection.
+    if (node instanceof Text && text.startsWith(node.data)) node.appendData(text.slice(node.length));
+    else output.textContent = text;
+  });
+  const remark = isFrozen ? 'Updates are frozen, and there is newer output.' : current.isCut ? 'Only its end is shown.' : '';
+  for (const note of all('#output-note', HTMLElement)) note.textContent = current.error || remark;
 }

@@ -47,12 +47,24 @@ export function bodyOf(form, base) {
     if (field.type === 'number') value = Number(field.value);
     if (field.type === 'datetime-local') value = instantOf(field.value);
     if ('json' in field.dataset) {
-      JSON.parse(field.value);
+      checkJson(field.value);
       [json, value] = [field.value, placeholder];
     }
     parentOf(body, path)[path[path.length - 1]] = value;
   }
   return JSON.stringify(body).replace(`"${placeholder}"`, () => json);
+}
+
+/**
+ * Bare text is not taken as a string, because a job would read `no` as true.
+ * @param {string} text
+ */
+function checkJson(text) {
+  try {
+    JSON.parse(text);
+  } catch {
+    throw new Error('This is not JSON. Put text in double quotes, as in "yes", or write a value such as true, 17 or {"approved": true}.');
+  }
 }
 
 /**

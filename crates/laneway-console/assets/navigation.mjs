@@ -1,6 +1,6 @@
 // Shows the view that the URL names, and keeps it current.
 
-import { all, patch } from './dom.mjs';
+import { all, following, patch } from './dom.mjs';
 import { hasToken, messageOf, request } from './session.mjs';
 
 const RETRY_MS = 2000;
@@ -80,10 +80,27 @@ async function load() {
   app.ariaBusy = 'false';
   isLoading = false;
   if (isOutdated) intervalMs = UPDATE_MS;
+  if (offline.hidden && searchOn(performance.now() - started)) return;
   // A view that is slow twice in a row is polled less often, so that watching adds little load.
   const loadMs = performance.now() - started;
   if (intervalMs) poll(Math.max(intervalMs, Math.min(4 * loadMs, 4 * previousLoadMs, 10 * intervalMs)));
   previousLoadMs = loadMs;
+}
+
+/**
+ * Moves on from a page that is empty because its search stopped early. The pause leaves the broker half of the time.
+ * @param {number} pauseMs
+ */
+function searchOn(pauseMs) {
+  const cursor = all('[data-search-from]', HTMLElement)[0]?.dataset.searchFrom;
+  if (!cursor) return false;
+  timer = window.setTimeout(() => {
+    const url = new URL(location.href);
+    url.searchParams.set('cursor', cursor);
+    history.replaceState(null, '', url);
+    refresh();
+  }, pauseMs);
+  return true;
 }
 
 /** Whether the user can see updates, and wants them. */
@@ -101,7 +118,7 @@ function poll(delayMs) {
 function show(html) {
   const template = document.createElement('template');
   template.innerHTML = html;
-  patch(app, template.content);
+  following(() => patch(app, template.content));
   root.toggleAttribute('data-has-token', hasToken());
   document.title = `${app.querySelector('h1')?.textContent} · Laneway`;
   if (shownUrl !== location.href) {

@@ -41,6 +41,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/job.html",
     "templates/jobs.html",
     "templates/jobs/actions.html",
+    "templates/jobs/children.html",
     "templates/jobs/list.html",
     "templates/jobs/memos.html",
     "templates/jobs/names.html",
