@@ -177,6 +177,31 @@ export interface components {
       safeTime: string;
       safeTimeDegraded: boolean;
     };
+    ChildPage: {
+      jobs: components['schemas']['Job'][];
+      nextCursor?: string | null;
+      waits: components['schemas']['ChildWait'][];
+    };
+    ChildResult: {
+      count: number;
+      index: number;
+      job: components['schemas']['Job'];
+      key: string;
+    };
+    ChildResultPage: {
+      children: components['schemas']['ChildResult'][];
+      nextCursor?: string | null;
+      pending: string[];
+    };
+    ChildResultsRequest: {
+      cursor?: string | null;
+      receipt: string;
+    };
+    ChildWait: {
+      count: number;
+      ended: number;
+      key: string;
+    };
     ClusterChangeRequest: {
       change: string;
       node: number;
@@ -657,6 +682,7 @@ export interface components {
     GroupSettings: {
       groupId: string;
       limit?: components['schemas']['KeyLimits'] | null;
+      pauseReason?: components['schemas']['PauseReason'] | null;
       paused: boolean;
       pausedUntil?: string | null;
     };
@@ -738,6 +764,9 @@ export interface components {
       arguments?: string | null;
       argumentsTruncated?: boolean;
       attempts: number;
+      charged?: number | null;
+      children?: number | null;
+      cost?: number | null;
       dueAt?: string | null;
       duration?: number | null;
       endedAt?: string | null;
@@ -751,9 +780,11 @@ export interface components {
       maxAttempts?: number | null;
       messageId: string;
       name?: string | null;
+      parent?: components['schemas']['JobParent'] | null;
       progress?: unknown;
       queue: string;
       reason?: components['schemas']['JobFailure'] | null;
+      replayedAt?: string | null;
       result?: unknown;
       sentAt: string;
       sleeping?: boolean;
@@ -762,10 +793,12 @@ export interface components {
       step?: string | null;
       timeline?: components['schemas']['JobAttempt'][];
       waitingFor?: components['schemas']['JobWait'] | null;
+      waits?: components['schemas']['OpenWait'][];
       worker?: string | null;
       workflow?: string | null;
     };
     JobAck: {
+      charge?: number | null;
       log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
       result?: unknown;
@@ -784,6 +817,7 @@ export interface components {
       endedAt?: string | null;
       error?: string | null;
       outcome: components['schemas']['AttemptOutcome'];
+      slept?: boolean;
       startedAt: string;
       worker?: string | null;
     };
@@ -805,9 +839,10 @@ export interface components {
       state?: components['schemas']['JobState'] | null;
       text?: string | null;
       value?: unknown;
+      waits?: components['schemas']['OpenWait'][];
     };
     /** @enum {string} */
-    JobEventKind: 'start' | 'output' | 'progress' | 'log' | 'end';
+    JobEventKind: 'start' | 'output' | 'progress' | 'log' | 'end' | 'wait' | 'resume';
     /** @enum {string} */
     JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
     JobLog: {
@@ -857,10 +892,17 @@ export interface components {
       nextCursor?: string | null;
       unsearched?: number | null;
     };
+    JobParent: {
+      id: string;
+      index: number;
+      key: string;
+    };
     JobSleep: {
-      delay: number;
+      charge?: number | null;
+      delay?: number;
       log?: components['schemas']['DeliveryLog'] | null;
       receipt: string;
+      waits?: components['schemas']['NewWait'][];
     };
     /** @enum {string} */
     JobState: 'waiting' | 'ready' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped';
@@ -1189,6 +1231,7 @@ export interface components {
     MemoPage: {
       memos: components['schemas']['Memo'][];
       nextCursor?: string | null;
+      outcomes?: components['schemas']['WaitOutcome'][];
     };
     MemoryMetrics: {
       rss: number;
@@ -1196,6 +1239,7 @@ export interface components {
     MemosRequest: {
       cursor?: string | null;
       receipt: string;
+      waits?: boolean;
     };
     Message: {
       consumerGroup: string;
@@ -1340,10 +1384,12 @@ export interface components {
     };
     Missed: 'latest' | 'all' | 'none';
     Nack: {
+      charge?: number | null;
       delay?: number | null;
       error?: string | null;
       errorClass?: string | null;
       log?: components['schemas']['DeliveryLog'] | null;
+      pause?: boolean;
       reason?: components['schemas']['NackReason'] | null;
       receipt: string;
       stack?: string | null;
@@ -1374,6 +1420,11 @@ export interface components {
       output?: number[][];
       value?: unknown;
     };
+    NewWait: {
+      key: string;
+      kind?: components['schemas']['WaitKind'];
+      timeout?: number | null;
+    };
     NodeFeatures: {
       error?: string | null;
       levelMax?: number | null;
@@ -1399,8 +1450,14 @@ export interface components {
     OnExpired: 'drop' | 'skip' | 'renew';
     /** @enum {string} */
     OnFailure: 'continue' | 'park';
+    OpenWait: {
+      key: string;
+      kind: components['schemas']['WaitKind'];
+      timeoutAt?: string | null;
+    };
     OutputEntry: {
       repeat?: number[][];
+      reset?: boolean;
       value?: unknown;
     };
     Overview: {
@@ -1435,8 +1492,11 @@ export interface components {
       slots: number;
       state: components['schemas']['SplitState'];
     };
+    /** @enum {string} */
+    PauseReason: 'retry';
     PausedGroup: {
       groupId: string;
+      pauseReason?: components['schemas']['PauseReason'] | null;
       pausedUntil?: string | null;
       queue: string;
     };
@@ -1659,7 +1719,9 @@ export interface components {
       missingPartitions?: string[];
       name: string;
       onExhausted?: components['schemas']['OnExhausted'] | null;
+      pauseReason?: components['schemas']['PauseReason'] | null;
       paused: boolean;
+      pausedUntil?: string | null;
       redrive?: components['schemas']['RedrivePolicy'] | null;
       retention: number;
       retry?: components['schemas']['RetryPolicy'] | null;
@@ -1709,6 +1771,7 @@ export interface components {
       inFlight: number;
       limit?: components['schemas']['KeyLimits'] | null;
       oldestAgeMs: number;
+      pauseReason?: components['schemas']['PauseReason'] | null;
       paused: boolean;
       pausedUntil?: string | null;
       waiting: number;
@@ -2048,6 +2111,7 @@ export interface components {
       success: boolean;
     };
     Rejection: {
+      charge?: number | null;
       error?: string | null;
       errorClass?: string | null;
       log?: components['schemas']['DeliveryLog'] | null;
@@ -2055,9 +2119,11 @@ export interface components {
       stack?: string | null;
     };
     Release: {
+      charge?: number | null;
       delay?: number | null;
       interrupted?: boolean;
       log?: components['schemas']['DeliveryLog'] | null;
+      pause?: boolean;
       receipt: string;
     };
     ReleaseRequest: {
@@ -2166,6 +2232,7 @@ export interface components {
       };
       backoff?: components['schemas']['RetryPolicy'] | null;
       body: string;
+      cost?: number | null;
       groupId?: string | null;
       keep?: number | null;
       maxAttempts?: number | null;
@@ -2222,12 +2289,20 @@ export interface components {
       frameIdx: number;
       seq: number;
     };
+    SendChildrenRequest: {
+      at?: number;
+      count: number;
+      jobs: components['schemas']['WorkflowJob'][];
+      key: string;
+      receipt: string;
+    };
     SendJobRequest: {
       arguments?: unknown;
       attributes?: {
         [key: string]: string;
       };
       backoff?: components['schemas']['RetryPolicy'] | null;
+      cost?: number | null;
       dedupId?: string | null;
       delay?: number | null;
       deliverAt?: string | null;
@@ -2235,6 +2310,7 @@ export interface components {
       jobId?: string | null;
       keep?: number | null;
       maxAttempts?: number | null;
+      maxWait?: number | null;
       name: string;
       onDuplicate?: components['schemas']['OnDuplicate'] | null;
       priority?: number | null;
@@ -2253,6 +2329,7 @@ export interface components {
       };
       backoff?: components['schemas']['RetryPolicy'] | null;
       body: string;
+      cost?: number | null;
       dedupId?: string | null;
       delay?: number | null;
       deliverAt?: string | null;
@@ -2260,6 +2337,7 @@ export interface components {
       jobId?: string | null;
       keep?: number | null;
       maxAttempts?: number | null;
+      maxWait?: number | null;
       onDuplicate?: components['schemas']['OnDuplicate'] | null;
       priority?: number | null;
       ttl?: number | null;
@@ -2973,6 +3051,14 @@ export interface components {
       receipts: components['schemas']['VisibilityChange'][];
     };
     /** @enum {string} */
+    WaitKind: 'wake' | 'sleep' | 'children';
+    WaitOutcome: {
+      key: string;
+      kind: components['schemas']['WaitKind'];
+      timedOut?: boolean;
+      value?: unknown;
+    };
+    /** @enum {string} */
     WaitingFor:
       | 'time'
       | 'retry'
@@ -2985,6 +3071,7 @@ export interface components {
       | 'keyRate'
       | 'keyMaxInFlight';
     WakeRequest: {
+      name?: string | null;
       signal?: unknown;
     };
     WatchRequest: {
@@ -3011,6 +3098,7 @@ export interface components {
       mayPrefetchJobs?: boolean;
       needsBackoff: boolean;
       onePerGroup?: boolean;
+      takesCosts?: boolean;
       takesReasons?: boolean;
       unorderedGroups?: boolean;
     };
@@ -3062,12 +3150,15 @@ export interface components {
       };
       backoff?: components['schemas']['RetryPolicy'] | null;
       body: string;
+      cost?: number | null;
       delay?: number | null;
       groupId?: string | null;
+      keep?: number | null;
       key?: string | null;
       maxAttempts?: number | null;
       priority?: number | null;
       queue: string;
+      ttl?: number | null;
     };
     WorkflowPage: {
       damage?: components['schemas']['Damage'] | null;
@@ -4226,6 +4317,17 @@ export interface components {
         };
         response: components['schemas']['Job'];
       };
+      /** List a job's children without their values, up to 100 in a page */
+      'GET /v1/jobs/{id}/children': {
+        path: {
+          id: string;
+        };
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['ChildPage'];
+      };
       /** Delete the memos of a job that has ended, so that a replay makes their calls again */
       'DELETE /v1/jobs/{id}/memos': {
         path: {
@@ -4539,6 +4641,22 @@ export interface components {
         };
         body: components['schemas']['AppendRequest'];
         response: components['schemas']['SettleResponse'];
+      };
+      /** Read the results of a running job's children */
+      'POST /v1/queues/{id}/child-results': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['ChildResultsRequest'];
+        response: components['schemas']['ChildResultPage'];
+      };
+      /** Send children of a running job, each at most once; also needs the receive or send permission */
+      'POST /v1/queues/{id}/children': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['SendChildrenRequest'];
+        response: components['schemas']['AddJobsResponse'];
       };
       /** Move received messages to the dead-letter queue */
       'POST /v1/queues/{id}/dead-letter': {
@@ -5090,6 +5208,11 @@ export type ChangedLane = components['schemas']['ChangedLane'];
 export type ChangedLanes = components['schemas']['ChangedLanes'];
 export type ChangedRequest = components['schemas']['ChangedRequest'];
 export type ChangedResponse = components['schemas']['ChangedResponse'];
+export type ChildPage = components['schemas']['ChildPage'];
+export type ChildResult = components['schemas']['ChildResult'];
+export type ChildResultPage = components['schemas']['ChildResultPage'];
+export type ChildResultsRequest = components['schemas']['ChildResultsRequest'];
+export type ChildWait = components['schemas']['ChildWait'];
 export type ClusterChangeRequest = components['schemas']['ClusterChangeRequest'];
 export type ClusterChangeResponse = components['schemas']['ClusterChangeResponse'];
 export type ClusterGroup = components['schemas']['ClusterGroup'];
@@ -5187,6 +5310,7 @@ export type JobMemoPage = components['schemas']['JobMemoPage'];
 export type JobNameStats = components['schemas']['JobNameStats'];
 export type JobNames = components['schemas']['JobNames'];
 export type JobPage = components['schemas']['JobPage'];
+export type JobParent = components['schemas']['JobParent'];
 export type JobSleep = components['schemas']['JobSleep'];
 export type JobState = components['schemas']['JobState'];
 export type JobStates = components['schemas']['JobStates'];
@@ -5257,6 +5381,7 @@ export type NamespaceList = components['schemas']['NamespaceList'];
 export type NamespaceRow = components['schemas']['NamespaceRow'];
 export type NewKey = components['schemas']['NewKey'];
 export type NewMemo = components['schemas']['NewMemo'];
+export type NewWait = components['schemas']['NewWait'];
 export type NodeFeatures = components['schemas']['NodeFeatures'];
 export type NodeUsage = components['schemas']['NodeUsage'];
 export type NodeUsages = components['schemas']['NodeUsages'];
@@ -5264,12 +5389,14 @@ export type OnDuplicate = components['schemas']['OnDuplicate'];
 export type OnExhausted = components['schemas']['OnExhausted'];
 export type OnExpired = components['schemas']['OnExpired'];
 export type OnFailure = components['schemas']['OnFailure'];
+export type OpenWait = components['schemas']['OpenWait'];
 export type OutputEntry = components['schemas']['OutputEntry'];
 export type Overview = components['schemas']['Overview'];
 export type Pagination = components['schemas']['Pagination'];
 export type ParkedGroups = components['schemas']['ParkedGroups'];
 export type PartitionLoad = components['schemas']['PartitionLoad'];
 export type PartitionSplit = components['schemas']['PartitionSplit'];
+export type PauseReason = components['schemas']['PauseReason'];
 export type PausedGroup = components['schemas']['PausedGroup'];
 export type PeekPage = components['schemas']['PeekPage'];
 export type PeekedMessage = components['schemas']['PeekedMessage'];
@@ -5369,6 +5496,7 @@ export type SeekRequest = components['schemas']['SeekRequest'];
 export type SeekResponse = components['schemas']['SeekResponse'];
 export type SegmentCounts = components['schemas']['SegmentCounts'];
 export type SegmentPlace = components['schemas']['SegmentPlace'];
+export type SendChildrenRequest = components['schemas']['SendChildrenRequest'];
 export type SendJobRequest = components['schemas']['SendJobRequest'];
 export type SendJobResponse = components['schemas']['SendJobResponse'];
 export type SendMessage = components['schemas']['SendMessage'];
@@ -5462,6 +5590,8 @@ export type TransactionResult = components['schemas']['TransactionResult'];
 export type UnattendedBacklog = components['schemas']['UnattendedBacklog'];
 export type VisibilityChange = components['schemas']['VisibilityChange'];
 export type VisibilityRequest = components['schemas']['VisibilityRequest'];
+export type WaitKind = components['schemas']['WaitKind'];
+export type WaitOutcome = components['schemas']['WaitOutcome'];
 export type WaitingFor = components['schemas']['WaitingFor'];
 export type WakeRequest = components['schemas']['WakeRequest'];
 export type WatchRequest = components['schemas']['WatchRequest'];
