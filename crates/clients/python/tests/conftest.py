@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 import laneway
-from laneway.testing import dev_broker
+from laneway.testing import dev_broker, inline
 
 WAIT = 60
 
@@ -174,6 +174,30 @@ def running(worker):
 def working(queue, **options):
     """Runs the queue's jobs during a `with` block."""
     return running(queue.job_worker(**options))
+
+
+def text_of(events):
+    text = ""
+    for event in events:
+        text = "" if event.kind == "start" else text + (event.value if event.kind == "output" else "")
+    return text
+
+
+@pytest.fixture(params=["broker", "inline"])
+def run(request, client, name):
+    """Runs a function as a job, and returns its events."""
+
+    def run(function, **options):
+        queue = client.message_queue(name)
+        job = queue.job(backoff=0, **options)(function)
+        with inline(raise_errors=False) if request.param == "inline" else working(queue):
+            events = list((handle := job.send()).follow())
+            for at, event in list(enumerate(events))[-5:]:
+                rest = [each for each in handle.follow(event.id) if each.kind in ("output", "end")]
+                assert rest == [each for each in events[at + 1 :] if each.kind in ("output", "end")]
+        return events
+
+    return run
 
 
 class Queue:

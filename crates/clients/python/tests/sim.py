@@ -262,6 +262,8 @@ class Simulation:
                 raise laneway.Sleep(5)
             case "memo":
                 await self.memoize(record, job, is_first)
+            case "wait":
+                await self.wait(record, job)
             case "progress":
                 job.progress(50)
                 await asyncio.sleep(0.1)
@@ -285,6 +287,18 @@ class Simulation:
             if fails and key == "b":
                 raise ValueError("once")
 
+    async def wait(self, record, job):
+        """Two waits run beside a call, and the handler catches their suspension."""
+        delivery = self.delivery(job.attributes)
+
+        async def call():
+            self.check("of memos", not record.memos or delivery.end, delivery)
+            await asyncio.sleep(record.seconds)
+
+        waits = (job.wait_for(key, seconds, default=None) for key, seconds in (("a", 3), ("b", 7)))
+        with suppress(laneway.Suspended):
+            await asyncio.gather(*waits, job.memo("call", call))
+
     async def block(self, seconds):
         self.loop.now += seconds
         self.blocked_at = self.loop.now
@@ -303,7 +317,7 @@ class Simulation:
         if delivery.end in ("ack", "nack") and delivery.job and not delivery.job.cancelled:
             self.check("of output", text_of(delivery) == delivery.emitted, delivery)
         # An outcome waits for its job's output, and so for a disk with room.
-        is_held = record.act == "memo" and now < self.low_until + 8
+        is_held = record.act in ("memo", "wait") and now < self.low_until + 8
         if (
             not is_held
             and delivery.end in ("ack", "nack")
@@ -338,6 +352,11 @@ class Simulation:
         if record.state == "succeeded" and record.queue == "jobs":
             self.check(1, record.deliveries[-1].finished is not None, record)
             self.check(1, record.result == record.deliveries[-1].returned, record)
+            if record.act == "wait":
+                has_waited = (
+                    max(record.deadlines.values(), default=math.inf) <= record.deliveries[-1].finished
+                )
+                self.check("of waits", has_waited and len(record.deadlines) == 2 and record.memos, record)
             self.check(1, record.act != "progress" or record.progress == 100, record)
         free = ("sleep", "release") if limit(record) > 1 else ("sleep",)
         starts = sum(each.end not in free for each in runs(record)) - (record.act == "postpone")

@@ -42,6 +42,8 @@ class Record:
     error: str | None = None
     output: list = field(default_factory=list, repr=False)
     memos: list = field(default_factory=list, repr=False)
+    # By key, when its waits time out.
+    deadlines: dict = field(default_factory=dict, repr=False)
     deliveries: list = field(default_factory=list, repr=False)
 
 
@@ -132,6 +134,13 @@ class Broker:
             return QUEUE
         if self.has_low_disk and verb in ("sleep", "append"):
             raise refusal(507)
+        if verb == "memos" and body.get("waits"):
+            deadlines = self.deliveries[int(body["receipt"])].record.deadlines
+            over = (key for key, at in deadlines.items() if at <= self.clock())
+            return {
+                "outcomes": [{"key": key, "kind": "wake", "timedOut": True} for key in over],
+                "nextCursor": None,
+            }
         if verb == "memos":
             return self.read_memos(self.deliveries[int(body["receipt"])], int(body.get("cursor", 0)))
         if verb != "receive":
@@ -155,7 +164,7 @@ class Broker:
             if each.is_prefetched and not has_hint:
                 self.end(each, "withheld", gives_back=True)
                 messages.pop()
-        hints = {"mayPrefetch": False, "needsBackoff": False, "mayPrefetchJobs": has_hint}
+        hints = {"mayPrefetch": False, "needsBackoff": False, "mayPrefetchJobs": has_hint, "takesCosts": True}
         return {"acks": acks, "messages": messages, "hints": hints}
 
     def read_memos(self, delivery, at):
@@ -232,7 +241,11 @@ class Broker:
             case "release" | "sleep":
                 record.sleeps += verb == "sleep"
                 assert not entry.get("interrupted") or not delivery.is_unconfirmed
-                self.end(delivery, verb, delay=entry.get("delay", 0), gives_back=True)
+                now, waits = self.clock(), entry.get("waits", [])
+                ends = [
+                    record.deadlines.setdefault(each["key"], now + each["timeout"]) - now for each in waits
+                ]
+                self.end(delivery, verb, delay=min(ends, default=entry.get("delay", 0)), gives_back=True)
             case "nack":
                 is_free = record.error.startswith('unknown job "') and record.unknowns < 10 - (
                     record.limit or 10

@@ -84,7 +84,7 @@ def refusal(call, *args):
 
 
 @pytest.mark.parametrize(("kind", "value", "text"), MISMATCHES)
-def test_a_mismatch_names_the_field_and_the_type(client, kind, value, text):
+def test_a_mismatch_names_the_field_and_the_type(client, kind, value, text, caplog):
     job = declare(client.message_queue("q"), kind)
 
     def fetch():
@@ -94,13 +94,14 @@ def test_a_mismatch_names_the_field_and_the_type(client, kind, value, text):
     assert text in refusal(job.call, value)
     assert text in refusal(job._signature.decode, json.dumps({"value": value}))
     assert text in refusal(job._signature.result, value)
-    assert text in refusal(laneway.Job().memo, "key", fetch)
+    assert laneway.Job().memo("key", fetch) == value
+    assert text in caplog.text and SECRET not in caplog.text
 
 
 def test_the_broker_gets_no_value_with_a_failure(proxy, proxied, client, name, caplog):
     def pay(job, card: Card | None = None):
-        def fetch() -> Color:
-            return SECRET
+        def fetch():
+            return {SECRET: object()}
 
         job.memo("color", fetch)
 
@@ -118,7 +119,7 @@ def test_the_broker_gets_no_value_with_a_failure(proxy, proxied, client, name, c
     assert not [each.body for each in proxy.requests if SECRET.encode() in each.body]
     assert SECRET not in caplog.text
     errors = " ".join(each.error for each in sender.dead_letters())
-    for text in "'card': Card.cardNumber", "the job takes ['card']", "'fetch'", "'tags': Expected `int`":
+    for text in "'card': Card.cardNumber", "the job takes ['card']", "memo 'color'", "'tags': Expected `int`":
         assert text in errors
 
 

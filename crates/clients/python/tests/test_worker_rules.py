@@ -12,7 +12,8 @@ from sim_broker import Record, text_of
 # A fixture clears these variables before each test.
 SEED, SEEDS = os.environ.get("LANEWAY_TEST_SEED"), os.environ.get("LANEWAY_TEST_SEEDS")
 
-ACTS = ["raise", "fail", "give up", "retry after", "postpone", "sleep", "progress", "hang", "thread", "memo"]
+ACTS = ["raise", "fail", "give up", "retry after", "postpone", "sleep", "progress", "hang", "thread"]
+ACTS += ["memo", "wait"]
 BLOCKING = ["block", "await, block"]
 
 
@@ -202,3 +203,11 @@ def test_memos_and_output_outlast_an_event(event):
     Simulation(jobs, [(55, event)], [413, 503, "lost", "late"]).run()
     assert states(jobs) == {"succeeded"}
     assert {text_of(each.deliveries[-1]) for each in jobs} == {"aA.bB.cC."}
+
+
+@pytest.mark.parametrize("event", ["deploy", "kill", "outage", "cut_off", "low_disk"])
+@pytest.mark.parametrize("at", [1, 3, 6])
+def test_waits_outlast_an_event(event, at):
+    jobs = many(4, "wait", 2)
+    Simulation(jobs, [(at, event)], [413, 503, "lost", "late"]).run()
+    assert states(jobs) == {"succeeded"}

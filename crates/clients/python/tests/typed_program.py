@@ -67,3 +67,9 @@ async def with_awaited_jobs(
     count.send_and_wait(1)  # type: ignore[arg-type]
     (await measure.send_and_wait("")).upper()  # type: ignore[attr-defined]
     return [count.options(wait_timeout=5).send_and_wait(text="")], [await measure.send_and_wait("")]
+
+
+async def with_waits(job: laneway.Job, other: laneway.AsyncJob, call: laneway.JobCall) -> list[Any]:
+    job.child("wrong", "read")  # type: ignore[arg-type]
+    await other.sleep("nap", 1)
+    return [job.wait_for("a", 60, default=None), *job.children("b", [call]), await other.child("c", call)]

@@ -24,8 +24,10 @@ from ._errors import (
     SendManyError,
     SignatureError,
     Sleep,
+    Suspended,
     TransactionError,
     UnavailableError,
+    WaitTimeout,
 )
 from ._failures import Failure
 from ._follow import JobEvent
@@ -110,12 +112,14 @@ __all__ = [
     "Sent",
     "SignatureError",
     "Sleep",
+    "Suspended",
     "Timer",
     "Timers",
     "Topic",
     "Transaction",
     "TransactionError",
     "UnavailableError",
+    "WaitTimeout",
     "Worker",
     "Workflow",
     "WorkflowHandle",

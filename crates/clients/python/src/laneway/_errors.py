@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 RETRY_DELAY_MAX = 12 * 3600
 _POSTPONE_MAX = 3600
-_SLEEP_MAX = 366 * 24 * 3600
+SLEEP_MAX = 366 * 24 * 3600
 
 
 class LanewayError(Exception):
@@ -113,14 +113,30 @@ class JobCancelled(BaseException):
     """Ends a job that was cancelled, timed out or lost its lease. `except Exception` does not catch it."""
 
 
+class Suspended(BaseException):
+    """Ends a run that has reached a wait without an outcome. The job sleeps even if this is caught."""
+
+
+class WaitTimeout(TimeoutError):
+    """No wake has come for `wait_for` in time. Every later run gets this too."""
+
+    name: str
+
+
 class SignatureError(LanewayError):
     """A webhook request's signature is malformed, wrong or too old."""
 
 
 class RetryAfter(Exception):
-    """Fails the message, which comes again after `delay`: seconds or a `timedelta`, up to 12 hours."""
+    """Fails the message, which comes again after `delay`: seconds or a `timedelta`, up to 12 hours.
 
-    def __init__(self, delay: float | timedelta) -> None:
+    With `pause`, a message queue also pauses the message's tenant for that time, or itself if there is none.
+    """
+
+    pause = False
+
+    def __init__(self, delay: float | timedelta, *, pause: bool = False) -> None:
+        self.pause = pause
         self.delay = delay.total_seconds() if isinstance(delay, timedelta) else delay
         if not 0 <= self.delay <= RETRY_DELAY_MAX:
             raise ValueError(f"the delay must be 0 to {RETRY_DELAY_MAX} seconds")
@@ -148,8 +164,8 @@ class Sleep(Exception):
 
     def __init__(self, delay: float | timedelta) -> None:
         self.delay = delay.total_seconds() if isinstance(delay, timedelta) else delay
-        if not 0 <= self.delay <= _SLEEP_MAX:
-            raise ValueError(f"the delay must be 0 to {_SLEEP_MAX} seconds")
+        if not 0 <= self.delay <= SLEEP_MAX:
+            raise ValueError(f"the delay must be 0 to {SLEEP_MAX} seconds")
         super().__init__(self.delay)
 
 

@@ -20,7 +20,7 @@ from ._transport.nodes import Node
 
 # The broker sends a comment every five seconds.
 _SILENCE_SECONDS_MAX = 15
-_KINDS = ("start", "output", "progress", "log", "end")
+_KINDS = ("start", "resume", "output", "progress", "log", "wait", "end")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -29,8 +29,8 @@ class JobEvent:
 
     id: str
     """What `follow` takes as `after`."""
-    kind: Literal["start", "output", "progress", "log", "end"]
-    """At a `start`, discard the earlier output. That of stored memos comes again."""
+    kind: Literal["start", "resume", "output", "progress", "log", "wait", "end"]
+    """At a `start`, discard the earlier output. Keep it at a `resume`, which follows a wait or a sleep."""
     value: Any = None
     """The output, or the progress."""
     repeated: bool = False
@@ -39,12 +39,14 @@ class JobEvent:
     """A line of the log."""
     attempt: int | None = None
     at: str | None = None
-    """The time of a start or a line, in RFC 3339."""
+    """The time of a start, a resume or a line, or the latest end of a wait, in RFC 3339."""
     state: str | None = None
     """How the job has ended. `result`, `error` and `reason` are as in its `status`."""
     result: Any = None
     error: str | None = None
     reason: str | None = None
+    waits: list[dict[str, Any]] | None = None
+    """What the job waits for, each with its `key`, `kind` and `timeoutAt`."""
 
 
 _FIELDS = [each.name for each in dataclasses.fields(JobEvent)]

@@ -11,7 +11,7 @@ import json
 import re
 import threading
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -148,6 +148,8 @@ class InMemoryBroker:
             "POST /v1/jobs/([^/]+)/wake": self._wake,
             "POST /v1/queues/[^/]+/append": self._append,
             "POST /v1/queues/[^/]+/memos": self._read_memos,
+            "POST /v1/queues/[^/]+/children": self._send_children,
+            "POST /v1/queues/[^/]+/child-results": self._read_children,
             "GET /v1/queues/([^/]+)/unique-job": self._find_job,
             "POST /v1/workflows": self._start,
             "GET /v1/workflows/([^/]+)": lambda query, id: self._read(self._workflow(id), query),
@@ -194,7 +196,26 @@ class InMemoryBroker:
         return {"results": results}
 
     def _read_memos(self, request: Any) -> object:
-        return {"memos": self._job(request["receipt"]).memos, "nextCursor": None}
+        job = self._job(request["receipt"])
+        return {"memos": job.memos, "outcomes": list(job.outcomes.values()), "nextCursor": None}
+
+    def _send_children(self, request: Any) -> object:
+        parent = self._job(request["receipt"])
+        children = parent.children.setdefault(request["key"], [None] * request["count"])
+        for index, item in enumerate(request["jobs"], request["at"]):
+            if not children[index]:
+                child, _ = self._store(item["queue"], item | {"groupId": parent.sent.lane})
+                child.parent, children[index] = parent, child
+        return {}
+
+    def _read_children(self, request: Any) -> object:
+        job = self._job(request["receipt"])
+        children = [
+            {"key": key, "index": index, "count": len(job.children[key]), "job": child.status()}
+            for key in filter(job.has_ended, job.children)
+            for index, child in enumerate(filter(None, job.children[key]))
+        ]
+        return {"children": children, "nextCursor": None}
 
     def _store(self, queue: str, item: dict[str, Any]) -> tuple[Job, bool]:
         """Also returns whether it is a duplicate."""
@@ -286,11 +307,32 @@ class InMemoryBroker:
         job = self._job(id)
         if job.sent.state not in UNFINISHED:
             raise LanewayError(f"the job has ended as {job.sent.state}", "job_ended", 409)
-        job.signal, job.has_unseen_wake = request["signal"], True
-        if job.is_asleep:
+        if (name := request.get("name")) is None:
+            job.signal, job.has_unseen_wake = request["signal"], True
+        elif (name, "wake") in job.outcomes:
+            raise LanewayError(f"the wait {name!r} already has a value", "already_woken", 409)
+        else:
+            job.outcomes[name, "wake"] = {"key": name, "kind": "wake", "value": request["signal"]}
+        self._resume_if_due(job)
+        return {}
+
+    def _resume_if_due(self, job: Job) -> None:
+        if job.is_asleep and (job.has_unseen_wake or job.has_outcome()):
             job.is_asleep, job.sent.state = False, "ready"
             self._ready.append(job)
-        return {}
+
+    def _sleep(self, job: Job, waits: Sequence[Any]) -> None:
+        job.sleeps += 1
+        job.sent.state, job.is_asleep = "waiting", True
+        job.waits = [{"key": each["key"], "kind": each["kind"], "timeoutAt": None} for each in waits]
+        if not job.has_unseen_wake:
+            job.signal = None
+        # It skips all delays, but leaves `wait_for` to the test.
+        for each in (each for each in job.waits if each["kind"] == "sleep"):
+            job.outcomes[each["key"], "sleep"] = each | {"timedOut": True}
+        self._resume_if_due(job)
+        if job.is_asleep:
+            job.add_event("wait", **({"waits": job.waits} if waits else {}))
 
     def _find_job(self, query: dict[str, str], queue: str) -> object:
         job = self._keyed.get((queue, None, "uniqueKey", query.get("uniqueKey")))
@@ -343,6 +385,11 @@ class InMemoryBroker:
 
     def _end(self, job: Job, state: str) -> None:
         job.end(state)
+        for child in (child for children in job.children.values() for child in children):
+            if child and child.sent.state in UNFINISHED:
+                self._end(child, "cancelled")
+        if job.parent:
+            self._resume_if_due(job.parent)
         if job.workflow:
             self._ready += job.workflow.advance()
 
@@ -404,7 +451,7 @@ class InMemoryBroker:
                     attributes=dict(sent.attributes),
                 )
                 message._receipt = sent.id
-                job.add_event("start", attempt=sent.attempts, at=job.started_at)
+                job.begin_run()
                 message._attempt.record, message._attempt.started = job.context(), monotonic()
                 message._attempt.last_attempt = sent.options.get("maxAttempts", JOB_ATTEMPTS)
                 # An earlier test may have declared the same name.
@@ -435,14 +482,14 @@ class InMemoryBroker:
                 job.sent.attempts -= 1
             else:
                 job.sent.error, job.error = error, failure.error
-            job.sleeps += failure.verb == "sleep"
-            if failure.verb == "sleep" and not job.has_unseen_wake:
-                job.sent.state, job.is_asleep, job.signal = "waiting", True, None
+            if failure.verb == "sleep":
+                self._sleep(job, message._attempt.waits)
             elif failure.verb == "dead-letter" or job.sent.attempts >= (
                 message._attempt.last_attempt or JOB_ATTEMPTS
             ):
                 self._end(job, "failed")
-                if run := _run.get():
+                # A child's error is its parent's to handle.
+                if (run := _run.get()) and not job.parent:
                     run.error = run.error or error
             else:
                 job.sent.state = "ready"

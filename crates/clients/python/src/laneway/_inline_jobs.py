@@ -52,6 +52,17 @@ class Job:
     output: list[dict[str, Any]] = field(default_factory=list)
     memos: list[dict[str, Any]] = field(default_factory=list)
     events: list[dict[str, Any]] = field(default_factory=list)
+    # What followers show, and how much of it this run has emitted again.
+    shown: list[Any] = field(default_factory=list)
+    matched: int = 0
+    # By key and kind.
+    outcomes: dict[tuple[str, str], dict[str, Any]] = field(default_factory=dict)
+    waits: list[dict[str, Any]] = field(default_factory=list)
+    parent: Job | None = None
+    # By key, with `None` for those that are still to be sent.
+    children: dict[str, list[Job | None]] = field(default_factory=dict)
+    # The attempt of its latest run.
+    last_attempt: int = 0
     sleeps: int = 0
     is_asleep: bool = False
     signal: Any = None
@@ -62,6 +73,8 @@ class Job:
     ended_at: str | None = None
 
     def end(self, state: str) -> None:
+        if state == "succeeded":
+            self.drop_unmatched()
         self.sent.state, self.ended_at = state, now()
         self.is_asleep = False
         status = self.status()
@@ -74,11 +87,53 @@ class Job:
         self.memos += item.get("memos", [])
         for entry in item.get("output", []):
             self.output.append(entry)
+            if "reset" in entry:
+                self._restart()
             if "value" in entry:
-                self.add_event("output", value=entry["value"])
+                self._show(entry["value"])
             for start, end in entry.get("repeat", []):
                 for earlier in self.output[start:end]:
-                    self.add_event("output", value=earlier["value"], repeated=True)
+                    self._show(earlier["value"], repeated=True)
+
+    def begin_run(self) -> None:
+        self.matched = 0
+        if self.last_attempt == self.sent.attempts:
+            self.add_event("resume", attempt=self.sent.attempts, at=self.started_at)
+        else:
+            self._restart()
+        self.last_attempt = self.sent.attempts
+
+    def _restart(self) -> None:
+        self.shown, self.matched = [], 0
+        self.add_event("start", attempt=self.sent.attempts, at=self.started_at)
+
+    def _show(self, value: object, **fields: object) -> None:
+        """Leaves out what an earlier run of this attempt has emitted in the same place."""
+        if self.shown[self.matched : self.matched + 1] != [value]:
+            self.drop_unmatched()
+            self.shown.append(value)
+            self.add_event("output", value=value, **fields)
+        self.matched += 1
+
+    def drop_unmatched(self) -> None:
+        if self.matched < len(self.shown):
+            kept = self.shown[: self.matched]
+            self._restart()
+            for value in kept:
+                self._show(value)
+
+    def has_ended(self, key: str) -> bool:
+        """Whether all children with this key have."""
+        return all(each and each.sent.state not in UNFINISHED for each in reversed(self.children[key]))
+
+    def has_outcome(self) -> bool:
+        """Whether one of its waits has."""
+        return any(
+            self.has_ended(each["key"])
+            if each["kind"] == "children"
+            else (each["key"], each["kind"]) in self.outcomes
+            for each in self.waits
+        )
 
     def context(self) -> dict[str, Any]:
         """What a delivery says of it."""
@@ -104,6 +159,7 @@ class Job:
             "arguments": self.body,
             "state": sent.state,
             "sleeping": self.is_asleep,
+            **({"waits": self.waits} if self.is_asleep and self.waits else {}),
             "attempts": sent.attempts,
             "result": sent.result,
             "error": self.error,

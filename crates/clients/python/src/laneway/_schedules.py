@@ -41,6 +41,7 @@ class AsyncSchedule:
         keep: int | timedelta | None = None,
         max_attempts: int | None = None,
         backoff: float | timedelta | Backoff | None = None,
+        cost: int | None = None,
     ) -> views.Schedule:
         """Creates or replaces it, and returns its `info`. With a `lane`, `queue` is a lane queue.
 
@@ -54,6 +55,7 @@ class AsyncSchedule:
             ttl=_durations.whole_seconds(ttl),
             uniqueKey=unique_key,
             keep=_durations.whole_seconds(keep),
+            cost=cost,
             **_retries.encode({"max_attempts": max_attempts, "backoff": backoff}),
         )
         every = _durations.whole_seconds(every)

@@ -67,6 +67,10 @@ class MessageSendOptions(TypedDict, total=False):
     """The job's attempt limit, instead of its queue's."""
     backoff: float | timedelta | Backoff | None
     """Seconds after the job's first failure, which then double, instead of its queue's backoff."""
+    cost: int | None
+    """What each run of the job counts in the rates of its queue and tenant: 1, the default, to 1,000,000."""
+    max_wait: float | timedelta | None
+    """With `on_duplicate="replace"`, it is due at most this long after the first send that it replaces."""
 
 
 def push_item(queue: str, data: object, options: LaneSendOptions) -> wire.PushItem:
@@ -97,6 +101,10 @@ def message_item(data: object, options: MessageSendOptions) -> wire.SendMessage:
         item["ttl"] = math.ceil(_durations.seconds(ttl))
     if (keep := options.get("keep")) is not None:
         item["keep"] = math.ceil(_durations.seconds(keep))
+    if (cost := options.get("cost")) is not None:
+        item["cost"] = cost
+    if (max_wait := options.get("max_wait")) is not None:
+        item["maxWait"] = math.ceil(_durations.seconds(max_wait))
     if attributes := _tracing.add_to(options.get("attributes")):
         item["attributes"] = attributes
     if (job_id := options.get("job_id")) is not None:

@@ -24,7 +24,7 @@ When = Literal["succeeded", "failed", "ended"]
 # The wire form of a job in a step.
 StepJob = dict[str, Any]
 
-_STEP_JOB_OPTIONS = ("delay", "priority", "attributes", "max_attempts", "backoff", "group")
+STEP_JOB_OPTIONS = ("delay", "priority", "attributes", "max_attempts", "backoff", "group", "cost")
 _PAGE_JOBS_MAX = 1000
 # The broker takes 16 MiB, and one message can have 4.
 _PAGE_BYTES_MAX = 8 << 20
@@ -43,12 +43,16 @@ class WorkflowOptions(TypedDict, total=False):
     """With `park`, a dead-lettered job holds its step open until it is replayed."""
 
 
-def step_job(call: JobCall, **fields: str) -> StepJob:
+def check_call(call: JobCall, what: str, allowed: Sequence[str]) -> None:
     if not isinstance(call, JobCall):
-        raise TypeError("a step takes what a job's call(...) returns")
+        raise TypeError(f"{what} must be what a job's call(...) returns")
     for name, value in call.options.items():
-        if value is not None and name not in _STEP_JOB_OPTIONS:
-            raise TypeError(f"a job in a workflow cannot have {name!r}")
+        if value is not None and name not in allowed:
+            raise TypeError(f"{what} cannot have {name!r}")
+
+
+def step_job(call: JobCall, **fields: str) -> StepJob:
+    check_call(call, "a job in a workflow", STEP_JOB_OPTIONS)
     return {"queue": call.queue, **call._item(), **fields}
 
 
@@ -59,7 +63,7 @@ async def add(client: Backend, workflow: str, step: str, receipt: str, jobs: lis
         body = {"receipt": receipt, "jobs": page}
         return (await _post_jobs(client, path, body, (job["queue"] for job in page)))["jobs"]
 
-    for page in _pages(jobs):
+    for page in pages(jobs):
         added += sum(not job["duplicate"] for job in await in_halves(page, post))
     return added
 
@@ -71,7 +75,7 @@ async def _post_jobs(client: Backend, path: str, body: object, queues: Iterable[
     )
 
 
-def _pages(jobs: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+def pages(jobs: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
     page: list[dict[str, Any]] = []
     total = 0
     for job in jobs:

@@ -64,7 +64,10 @@ _SHARED = (
     "backoff",
     "can_dead_letter",
     "has_broker_limit",
+    "may_reset_output",
 )
+# What the child adds to its outcome.
+_RETURNED = ("waits", "charge", "pauses")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -224,6 +227,7 @@ class ProcessRunner(JobRunner):
                 raise Failed("nack", f"ChildProcessError: {error}") from None
             raise
         self._reuse_or_end(child, outcome["memory"])
+        vars(message._attempt).update(outcome["returned"])
         if failure := outcome.get("failure"):
             verb, text, delay, details = failure
             kind = UnknownJob if outcome.get("is_unknown_job") else Failed
@@ -382,7 +386,8 @@ def serve(descriptor: int) -> None:
             outcome = _attempt(job, message, report, loop)
             with reading:
                 message._attempt.ended = time.monotonic()
-            send(**outcome, memory=_resident_bytes())
+            returned = {name: getattr(message._attempt, name) for name in _RETURNED}
+            send(**outcome, returned=returned, memory=_resident_bytes())
             if not multiprocessing.connection.wait([channel], django_connections.IDLE_SECONDS):
                 django_connections.close_idle_connections()
         django_connections.close_idle_connections()

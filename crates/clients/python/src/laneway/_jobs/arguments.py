@@ -6,12 +6,11 @@ import functools
 import inspect
 import json
 import logging
-import operator
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from functools import cached_property
 from inspect import Parameter
-from types import SimpleNamespace, UnionType
-from typing import Any, Union, cast, get_args, get_origin, get_type_hints
+from types import SimpleNamespace
+from typing import Any, cast, get_type_hints
 
 import msgspec
 
@@ -102,35 +101,6 @@ def encode_output(value: object) -> bytes:
     return text
 
 
-def encode_memo(value: object) -> bytes:
-    return _encode_value("memo", value, _RESULT_BYTES_MAX)
-
-
-def typed_result(function: Callable[..., object], value: object) -> Any:
-    """A JSON value as the type that `function` is declared to return, once that is awaited."""
-    while isinstance(function, functools.partial):
-        function = function.func
-    try:
-        annotation = function if inspect.isclass(function) else inspect.signature(function).return_annotation
-        kind = _checked(_awaited(_evaluate(function, annotation)))
-    except (AttributeError, NameError, TypeError, ValueError):
-        return value
-    try:
-        return _convert(value, kind)
-    except Mismatch as error:
-        name = getattr(function, "__name__", type(function).__name__)
-        raise TypeError(f"the result of {name!r} has the wrong type: {error}") from None
-
-
-def _awaited(kind: Any) -> Any:
-    origin, parts = get_origin(kind) or kind, get_args(kind)
-    if origin in (Union, UnionType):
-        return functools.reduce(operator.or_, map(_awaited, parts))
-    if inspect.isclass(origin) and issubclass(origin, Awaitable):
-        return parts[-1] if parts else Any
-    return kind
-
-
 def _resolve(function: Callable[..., object], annotation: object) -> Any:
     return _checked(_evaluate(function, annotation))
 
@@ -170,7 +140,8 @@ def _describe_change(what: str, sent: object, arrived: object) -> str | None:
 def _encode_value(what: str, value: object, bytes_max: int) -> bytes:
     """Raises `DeadLetter` for a result or progress that the broker cannot store: a retry would not help."""
     try:
-        text = _dumps(value).encode()
+        # A chunk of text may end within a surrogate pair, and JSON has the same escape for one half.
+        text = _dumps(value).encode(errors="backslashreplace")
     except (TypeError, ValueError, RecursionError) as error:
         raise DeadLetter(f"the {what} is not JSON: {error}") from None
     if len(text) > bytes_max:

@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator, Mapping
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+)
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -26,7 +35,8 @@ from . import memos
 from .bulk import Bulk, Calls
 from .calls import JobCall, send_item
 from .functions import BaseJob, Declared, Report, step_jobs
-from .handles import AsyncJobHandle, JobState, after_send, result_of, wait_seconds
+from .handles import AsyncJobHandle, JobState, after_send, result_of, wait_seconds, warn_if_in_job
+from .waits import NO_DEFAULT, Children, Wait
 
 if TYPE_CHECKING:
     from .. import _views as views
@@ -61,6 +71,7 @@ class JobHandle(Generic[R]):
 
     def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
+        warn_if_in_job()
         return result_of(self.id, self._wait(wait_seconds(timeout)), self._convert)
 
     def _wait(self, seconds: float, started: float | None = None) -> views.Job:
@@ -103,13 +114,16 @@ class JobHandle(Generic[R]):
         """Also stops it if it is running. False if it has already succeeded."""
         return self._client._run(lambda client: self._via(client).cancel())
 
-    def wake(self, signal: object = None) -> None:
-        """Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.signal`.
+    def wake(self, signal: object = None, *, name: str | None = None) -> bool:
+        """Gives up to 64 KiB of JSON to the job's `wait_for(name)`, even before the job gets there.
 
+        It returns false and changes nothing if that wait already has a value or has timed out. Without a
+        `name`, it ends the job's `Sleep`, or else its next one, and gives it up to 4 KiB as `job.signal`.
         Raises an error with the code `job_ended` if the job has ended.
         """
-        self._client._run(lambda client: self._via(client).wake(signal))
+        is_stored = self._client._run(lambda client: self._via(client).wake(signal, name=name))
         run_test_jobs()
+        return is_stored
 
     def _via(self, client: Backend) -> AsyncJobHandle[Any]:
         return AsyncJobHandle(client._transport, self.id)
@@ -205,8 +219,9 @@ class Job(BaseJob[BlockingClient]):
         """The value that this job has stored under `key`. Without one, it calls `function` and stores that.
 
         A crash between the call and its commit repeats the call, and an error stores nothing. The value
-        passes through JSON and the function's return annotation, also in the first run. A run can use each
-        key once. If `function` is async, await the result.
+        passes through JSON and the function's return annotation, also in the first run, and one that would
+        not arrive whole makes the job a dead letter. A run can use each key once. If `function` is async,
+        await the result.
         """
         run = self._open_run()
         memo = run.memo_async if memos.is_async(function) else run.memo
@@ -219,6 +234,32 @@ class Job(BaseJob[BlockingClient]):
         """
         run = self._open_run()
         run.wait(run.emit(value))
+
+    def wait_for(
+        self, name: str, timeout: float | timedelta | None = None, *, default: Any = NO_DEFAULT
+    ) -> Any:
+        """The JSON value of the first `wake` with this name. Until there is one, it raises `Suspended`.
+
+        The job then sleeps without a handler, and its function runs again from the start. `timeout` counts
+        from the first run that got here. After it, the result is `default`, or else `WaitTimeout` is raised.
+        """
+        return Wait(name, "wake", timeout, default).block(self._open_run(), ())
+
+    def sleep(self, key: str, seconds: float | timedelta) -> None:
+        """A wait that only times out, after up to 366 days."""
+        Wait(key, "sleep", seconds, None).block(self._open_run(), ())
+
+    def child(self, key: str, call: JobCall, *, return_errors: bool = False) -> Any:
+        """Like `children`, for one call and its result."""
+        return Children(key, [call], return_errors, True).block(self._open_run(), self._chain)
+
+    def children(self, key: str, calls: Iterable[JobCall], *, return_errors: bool = False) -> list[Any]:
+        """Sends each call exactly once, waits like `wait_for` until all have ended, and returns the results.
+
+        A child without a result raises `JobError`, or with `return_errors` has that error in its place.
+        """
+        wait = Children(key, calls, return_errors, False)
+        return cast("list[Any]", wait.block(self._open_run(), self._chain))
 
     def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
         thread, client = cast(BlockingClient, self._client)._backend()
@@ -250,6 +291,7 @@ class JobFunction(Declared[P], Generic[P, R]):
         After `options(wait_timeout=…)` it raises `JobTimeoutError`, and the job goes on. That error, and any
         `LanewayError` after the send, has the job's id as `job_id`.
         """
+        warn_if_in_job()
         started = monotonic()
         handle = self._send(self.call(*args, **kwargs), is_awaited=True)
         with after_send(handle.id):
@@ -319,17 +361,26 @@ class JobFunction(Declared[P], Generic[P, R]):
             arguments = self._signature.decode(message.body)
             if message._attempt.confirm_start:
                 message._attempt.confirm_start()
-            result = self._function(job, **arguments)
-            if inspect.isawaitable(result) and any(map(inspect.iscoroutinefunction, self._layers())):
-                return self._keep(message, run_coroutine(message, lambda: result))
-            return self._keep(message, result)
+            if job._memo_run:
+                job._memo_run.begin_function()
+            try:
+                result = self._function(job, **arguments)
+                if inspect.isawaitable(result) and any(map(inspect.iscoroutinefunction, self._layers())):
+                    return self._keep(message, run_coroutine(message, lambda: result))
+                return self._keep(message, result)
+            finally:
+                if job._memo_run:
+                    job._memo_run.end_function()
 
+        has_failed = True
         try:
             with self._running(job, message):
                 _middleware.run(self._client._middleware, job, run)
+            has_failed = False
         finally:
             if job._memo_run:
-                job._memo_run.finish()
+                job._memo_run.finish(has_failed)
+                job._sleep_if_suspended(job._memo_run, message)
 
 
 if TYPE_CHECKING:

@@ -7,16 +7,20 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections import deque
+import json
+import marshal
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Hashable, Iterator, Mapping
 from datetime import date, time
 from decimal import Decimal
+from enum import Enum
 from typing import Any, cast
 
 _JSON = (type(None), bool, int, float, str)
 _BYTES = (bytes, bytearray, memoryview)
 _SEQUENCES = (list, tuple, deque)
 _SETS = (set, frozenset)
+_CONTAINERS = (dict, list, tuple, defaultdict, OrderedDict)
 # For a part whose counterpart is not known, such as a member of a dict that has become a model.
 _UNKNOWN: Any = object()
 
@@ -29,18 +33,21 @@ class _Changed(ValueError):
         super().__init__(f"{where} would arrive as another value")
 
 
-def compare(name: str, sent: object, arrived: object) -> str | None:
+def compare(name: str, sent: object, arrived: object, keeps_classes: bool = False) -> str | None:
     """Raises `ValueError` if a part arrives as another value.
 
     Otherwise it describes a part, if any, that takes the reader's type, that this type has no place for, or
     that a class's own code changes. Programs rely on these, as on a `UUID` that arrives as its text.
+    If it `keeps_classes`, an enum or a container's subclass must not arrive as an equal plain value either.
     """
     remarks: list[str] = []
     pending: list[tuple[_Pair, bool, bool]] = [((name, sent, arrived), False, False)]
     while pending:
         (where, sent, arrived), may_change, is_in_model = pending.pop()
-        if _is_unchanged(sent, arrived):
+        if _is_unchanged(sent, arrived) and (not keeps_classes or _is_builtin(sent)):
             continue
+        if keeps_classes and _loses_class(sent, arrived):
+            return _retyped(where, sent, arrived)
         is_in_model = is_in_model or _is_model(arrived)
         may_change = may_change or _has_own_code(cast(Hashable, type(arrived)))
         try:
@@ -59,6 +66,19 @@ def _is_unchanged(sent: object, arrived: object) -> bool:
     except Exception:
         # Such as an array or a signalling NaN.
         return False
+
+
+def _is_builtin(value: Any) -> bool:
+    """`marshal` is quick, and refuses a subclass at any depth."""
+    try:
+        return bool(marshal.dumps(value))
+    except ValueError:
+        return False
+
+
+def _loses_class(sent: object, arrived: object) -> bool:
+    is_special = isinstance(sent, (Enum, dict, list, tuple)) and type(sent) not in _CONTAINERS
+    return is_special and arrived is not _UNKNOWN and type(arrived) is not type(sent)
 
 
 def _is_normalized(sent: object, arrived: object) -> bool:
@@ -86,7 +106,8 @@ def _parts(where: str, sent: Any, arrived: Any, remarks: list[str]) -> Iterator[
         # The reader's annotation may ask for a richer type, such as a `date` for its text.
         if type(sent) is int and type(arrived) is float and sent != arrived:
             remarks.append(f"{where} is rounded to a float")
-        elif type(arrived) in _JSON and sent != arrived:
+        # JSON joins the halves of a surrogate pair.
+        elif type(arrived) in _JSON and sent != arrived and json.loads(json.dumps(sent)) != arrived:
             raise _Changed(where)
     elif isinstance(sent, Mapping):
         yield from _members(where, sent, arrived, remarks)

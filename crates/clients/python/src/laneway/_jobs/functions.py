@@ -9,6 +9,7 @@ import inspect
 import json
 import logging
 import math
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
@@ -29,10 +30,11 @@ from . import registry
 from .arguments import Signature, encode_progress
 from .bulk import Bulk, Calls
 from .calls import JobCall, send_item, waiting_request
-from .handles import AsyncJobHandle, after_send, end_of, result_of, wait_seconds
+from .handles import AsyncJobHandle, after_send, end_of, result_of, wait_seconds, warn_if_in_job
 from .log import new_line, running_log
-from .memos import MemoryStore, Run
-from .run_store import RunStore
+from .memos import Run
+from .run_store import MemoryStore, RunStore
+from .waits import NO_DEFAULT, Children, Wait
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
     from .. import _wire as wire
 
 _log = logging.getLogger("laneway.jobs")
+_charging = threading.Lock()
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -54,6 +57,10 @@ Errors = type[BaseException] | tuple[type[BaseException], ...]
 
 # The job that runs the tasks of `django.tasks` whose modules are not imported yet.
 OTHER_TASKS = "<django.tasks>"
+
+# The broker's limits. A job with more open waits sleeps on the others in a later run.
+_CHARGE_MAX = 1_000_000_000
+_WAITS_MAX = 1000
 
 
 class RetryOptions(TypedDict, total=False):
@@ -89,8 +96,10 @@ class BaseJob(Generic[C]):
 
     group: str | None = None
     """Its tenant, or in a FIFO queue its group. Pass it on to a follow-up with `options(group=…)`."""
+    charged: int | None = None
+    """The sum of what `charge` was given in this run."""
     _has_dropped_progress = False
-    # Made by the first `memo` or `emit`.
+    # Made by the first memo, output or wait.
     _memo_run: Run | None = None
 
     def __init__(
@@ -123,7 +132,7 @@ class BaseJob(Generic[C]):
         self.last_progress = progress
         """The latest progress as a JSON value, which at first is that of an earlier attempt."""
         self.sleeps = sleeps
-        """How often it has raised `Sleep`."""
+        """How many of its runs have ended with `Sleep` or a wait."""
         self.signal = signal
         """The JSON value that it was woken with, or `None`. It stays until the job sleeps again."""
         self.added: dict[str, dict[str, JobCall]] = {}
@@ -186,6 +195,15 @@ class BaseJob(Generic[C]):
         elif self._message._attempt.record:
             self._report(self._message, line)
 
+    def charge(self, amount: int) -> None:
+        """Adds to what this run has used. At its end, the sum replaces the job's `cost` in the rates."""
+        if not isinstance(amount, int) or isinstance(amount, bool) or not 0 <= amount <= _CHARGE_MAX:
+            raise ValueError(f"a charge must be an integer from 0 to {_CHARGE_MAX}")
+        with _charging:
+            self.charged = min((self.charged or 0) + amount, _CHARGE_MAX)
+            if self._message and self._message._attempt.record:
+                self._message._attempt.charge = self.charged
+
     @functools.cached_property
     def logged(self) -> list[str]:
         """In a test, what `log` was given."""
@@ -198,7 +216,7 @@ class BaseJob(Generic[C]):
 
     @functools.cached_property
     def memos(self) -> dict[str, Any]:
-        """In a test, the stored JSON values by key. Pass `memos` to skip those calls."""
+        """In a test, the stored JSON values by key. Pass `memos` to skip those calls, waits and children."""
         return {}
 
     def _open_run(self) -> Run:
@@ -210,10 +228,21 @@ class BaseJob(Generic[C]):
         if self._memo_run:
             return self._memo_run
         if message and not message._attempt.record:
-            raise LanewayError("this job has no record for memos or output: send it with keep", "no_record")
+            raise LanewayError(
+                "this job has no record for memos, output or waits: send it with keep", "no_record"
+            )
         store = RunStore(*self._connection(), message) if message else MemoryStore(self.memos, self.emitted)
         # Two threads may make the first call.
-        return cast(Run, vars(self).setdefault("_memo_run", Run(store)))
+        return cast(Run, vars(self).setdefault("_memo_run", Run(store, self)))
+
+    def _sleep_if_suspended(self, run: Run, message: Message) -> None:
+        if run.is_suspended:
+            message._attempt.waits = list(run.waits.values())[:_WAITS_MAX]
+            raise Sleep(0) from None
+
+    @property
+    def _chain(self) -> _middleware.Chain:
+        return cast(Owner, self._client)._middleware if self._client else ()
 
     def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
         raise NotImplementedError
@@ -295,6 +324,25 @@ class AsyncJob(BaseJob[Backend]):
         """Like `laneway.Job.emit`."""
         run = self._open_run()
         await run.wait_async(run.emit(value))
+
+    async def wait_for(
+        self, name: str, timeout: float | timedelta | None = None, *, default: Any = NO_DEFAULT
+    ) -> Any:
+        """Like `laneway.Job.wait_for`. Waits may run side by side."""
+        return await Wait(name, "wake", timeout, default).block_async(self._open_run(), ())
+
+    async def sleep(self, key: str, seconds: float | timedelta) -> None:
+        """Like `laneway.Job.sleep`."""
+        await Wait(key, "sleep", seconds, None).block_async(self._open_run(), ())
+
+    async def child(self, key: str, call: JobCall, *, return_errors: bool = False) -> Any:
+        """Like `laneway.Job.child`."""
+        return await Children(key, [call], return_errors, True).block_async(self._open_run(), self._chain)
+
+    async def children(self, key: str, calls: Iterable[JobCall], *, return_errors: bool = False) -> list[Any]:
+        """Like `laneway.Job.children`."""
+        wait = Children(key, calls, return_errors, False)
+        return cast("list[Any]", await wait.block_async(self._open_run(), self._chain))
 
     def _connection(self) -> tuple[Transport, asyncio.AbstractEventLoop]:
         return cast(Backend, self._client)._transport, asyncio.get_running_loop()
@@ -474,6 +522,7 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
 
     async def send_and_wait(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Like `laneway.JobFunction.send_and_wait`."""
+        warn_if_in_job()
         started = monotonic()
         handle = await self._send(self.call(*args, **kwargs), is_awaited=True)
         with after_send(handle.id):
@@ -524,11 +573,20 @@ class AsyncJobFunction(Declared[P], Generic[P, R]):
             arguments = self._signature.decode(message.body)
             if message._attempt.confirm_start:
                 await message._attempt.confirm_start()
-            return self._keep(message, await self._function(job, **arguments))
+            if job._memo_run:
+                job._memo_run.begin_function()
+            try:
+                return self._keep(message, await self._function(job, **arguments))
+            finally:
+                if job._memo_run:
+                    job._memo_run.end_function()
 
+        has_failed = True
         try:
             with self._running(job, message):
                 await _middleware.run_async(self._client._middleware, job, run)
+            has_failed = False
         finally:
             if job._memo_run:
-                await job._memo_run.finish_async()
+                await job._memo_run.finish_async(has_failed)
+                job._sleep_if_suspended(job._memo_run, message)

@@ -11,13 +11,15 @@ from datetime import datetime, timedelta, timezone
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast
 
-from .. import _durations
+from .. import _durations, _json
 from .._errors import JobError, JobTimeoutError, LanewayError, NotFoundError, UnavailableError
 from .._follow import JobEvent, follow
 from .._message import Sent
 from .._producer import Awaited
 from .._transport import Transport, backoff, escape, new_id
 from .._transport.blocking import BlockingTransport
+from .arguments import _warn_once
+from .log import running_log
 
 if TYPE_CHECKING:
     from .. import _views as views
@@ -85,6 +87,14 @@ def wait_seconds(timeout: float | timedelta | None) -> float:
     if not seconds >= 0:
         raise ValueError("timeout must not be negative")
     return seconds
+
+
+def warn_if_in_job() -> None:
+    if running_log.get():
+        _warn_once(
+            "a job that waits for another's result keeps its handler and its place in the limits, which can "
+            "deadlock; job.child and job.children keep neither"
+        )
 
 
 @contextlib.contextmanager
@@ -235,6 +245,7 @@ class AsyncJobHandle(Handle["views.Job"], Generic[R]):
 
     async def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
+        warn_if_in_job()
         job = await self._wait(await self._wait_for_relay(timeout) if self._is_in_outbox else timeout)
         return result_of(self.id, job, self._convert)
 
@@ -258,14 +269,17 @@ class AsyncJobHandle(Handle["views.Job"], Generic[R]):
         error.job_id = self.id
         return error
 
-    async def wake(self, signal: object = None) -> None:
-        """Ends the job's sleep, or else its next one, and gives it up to 4 KiB of JSON as `job.signal`.
-
-        Raises an error with the code `job_ended` if the job has ended.
-        """
-        headers = {"Idempotency-Key": new_id()}
-        await self._transport.call("POST", f"{self._path}/wake", {"signal": signal}, headers=headers)
+    async def wake(self, signal: object = None, *, name: str | None = None) -> bool:
+        """Like `laneway.JobHandle.wake`."""
+        body, headers = {"signal": signal, **_json.given(name=name)}, {"Idempotency-Key": new_id()}
+        try:
+            await self._transport.call("POST", f"{self._path}/wake", body, headers=headers)
+        except LanewayError as error:
+            if error.code not in ("already_woken", "wait_timed_out"):
+                raise
+            return False
         await self._transport.run_test_jobs()
+        return True
 
     async def _wait_for_relay(self, timeout: float | timedelta | None) -> float:
         """Returns the time that is left. A row that was rolled back ends in `NotFoundError`."""

@@ -1,22 +1,25 @@
-"""The memos and the output of one run of a job, on their way to and from the broker."""
+"""The memos, output, waits and children of one run of a job, on their way to and from the broker."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import itertools
+import json
 import logging
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
-from .. import _errors, _json
+from .. import _errors, _json, _workflows
 from .._errors import DeadLetter, JobCancelled, LanewayError, Postpone
 from .._message import Message
 from .._transport import Transport, backoff, escape, in_halves
 from .._worker.source import is_undecided
+from . import memo_values
+from .queues import with_queues
 
 _log = logging.getLogger("laneway.jobs")
 
@@ -31,12 +34,56 @@ _UNSTORED_BYTES_MAX = 1 << 20
 _TICK_SECONDS = 0.01
 
 Results = list[LanewayError | None]
+# What a caller must wait for, if anything. Its result is for `check`.
+Pending = Future[BaseException | None] | None
+# What a run reads from the broker once, when it first needs it.
+Listing = Literal["memos", "outcomes", "children"]
 
 
 class _Entry(NamedTuple):
     field: str
     text: bytes
-    stored: Future[None] | None
+    stored: Pending
+
+
+class MemoryStore:
+    """Takes the place of a `RunStore` for a job that a test has made."""
+
+    is_lost = is_cancelled = keeps_retrying = False
+    may_reset = True
+    pending_children: frozenset[str] = frozenset()
+
+    def __init__(self, values: dict[str, Any], emitted: list[Any]) -> None:
+        self._values, self._emitted = values, emitted
+        self.memos = {
+            key: {"value": json.loads(memo_values.encode(key, each))} for key, each in values.items()
+        }
+        self.outcomes = {(key, kind): each for key, each in self.memos.items() for kind in ("wake", "sleep")}
+        self.children: dict[str, Any] = {}
+        self._output: list[Any] = []
+        self.lock = threading.RLock()
+
+    @property
+    def next_place(self) -> int:
+        return len(self._output)
+
+    def add(self, field: str, text: bytes) -> None:
+        entry = json.loads(text)
+        if field == "memos":
+            self._values[entry["key"]] = entry["value"]
+            return
+        if "reset" in entry:
+            self._emitted.clear()
+        self._output.append(entry.get("value"))
+        if "value" in entry:
+            self._emitted.append(entry["value"])
+        for start, end in entry.get("repeat", []):
+            self._emitted += self._output[start:end]
+
+    def check(self, *_: object) -> None:
+        """It never fails."""
+
+    load = flush = check_outcome = send_children = check
 
 
 class RunStore:
@@ -52,16 +99,27 @@ class RunStore:
         self._lengths = {"output": record.get("outputs") or 0, "memos": record.get("memos") or 0}
         self.next_place: int = self._lengths["output"]
         self.memos: dict[str, Any] = {}
-        self._loaded: Future[None] | None = None
+        # By key and kind, and by key and index.
+        self.outcomes: dict[tuple[str, str], Any] = {}
+        self.children: dict[str, dict[int, Any]] = {}
+        # The keys whose children were all sent, and have not all ended.
+        self.pending_children: set[str] = set()
+        self._loads: dict[Listing, Pending] = {} if record.get("memos") else {"memos": None}
+        self.keeps_retrying = not message._attempt.can_dead_letter
+        self.may_reset = message._attempt.may_reset_output
         self._unstored: deque[_Entry] = deque()
         self._unstored_bytes = 0
         self._error: BaseException | None = None
         self.is_lost = False
         self.lock = threading.RLock()
 
-    def check(self) -> None:
-        if self._error:
-            raise self._error.with_traceback(None)
+    @property
+    def is_cancelled(self) -> bool:
+        return self.is_lost or self._message.lease_lost
+
+    def check(self, error: BaseException | None = None) -> None:
+        if error := self._error or error:
+            raise error.with_traceback(None)
 
     def check_outcome(self) -> None:
         """Raises what takes the place of the handler's outcome."""
@@ -71,14 +129,17 @@ class RunStore:
         if not self._message.lease_lost:
             self.check()
 
-    def load(self) -> Future[None] | None:
+    def load(self, listing: Listing) -> Pending:
         with self.lock:
-            if not self._loaded and self._message._attempt.record.get("memos"):
-                self._loaded = _new_future()
-                self._start(self._read_memos)
-            return self._loaded
+            if listing not in self._loads:
+                self._loads[listing] = self._start(lambda: self._read(listing), _new_future())
+            future = self._loads[listing]
+            return None if future and future.done() and not future.result() else future
 
-    def add(self, field: str, text: bytes) -> Future[None] | None:
+    def send_children(self, key: str, jobs: list[dict[str, Any]]) -> Pending:
+        return self._start(lambda: self._send_children(key, jobs), _new_future())
+
+    def add(self, field: str, text: bytes) -> Pending:
         """The caller must wait for a memo, and for output that is far ahead of the broker."""
         with self.lock:
             self.check()
@@ -90,7 +151,7 @@ class RunStore:
                 self._start(self._write)
             return entry.stored
 
-    def flush(self) -> Future[None] | None:
+    def flush(self) -> Pending:
         with self.lock:
             if not self._unstored or self._message.lease_lost:
                 return None
@@ -98,38 +159,66 @@ class RunStore:
             self._unstored[-1] = last._replace(stored=last.stored or _new_future())
             return self._unstored[-1].stored
 
-    def _start(self, work: Callable[[], Awaitable[None]]) -> None:
+    def _start(self, work: Callable[[], Awaitable[None]], future: Pending = None) -> Pending:
+        """With a `future`, an error is only its caller's, so that the calls in flight can still be stored."""
+
         async def run() -> None:
+            failure: BaseException | None = None
             try:
                 await work()
             except LanewayError as error:
-                self.is_lost = error.code in ("receipt_expired", "invalid_receipt")
-                self._fail(JobCancelled() if self.is_lost else _explained(error))
+                self.is_lost |= error.code in ("receipt_expired", "invalid_receipt")
+                failure = JobCancelled() if self.is_lost else _explained(error)
             except BaseException as error:
                 # The worker has given the job up, or the client is closing.
-                self._fail(error if isinstance(error, Exception) else JobCancelled())
+                failure = error if isinstance(error, Exception) else JobCancelled()
+            if failure and (not future or self.is_lost):
+                self._fail(failure)
+            _resolve(future, failure)
 
         self._loop.call_soon_threadsafe(lambda: self._transport.spawn(run()))
+        return future
 
     def _fail(self, error: BaseException) -> None:
         with self.lock:
             self._error = self._error or error
-            for future in (self._loaded, *(each.stored for each in self._unstored)):
-                _resolve(future)
+            for entry in self._unstored:
+                _resolve(entry.stored)
             self._unstored.clear()
 
-    async def _read_memos(self) -> None:
-        body = {"receipt": self._message._receipt}
+    async def _post(self, route: str, fields: dict[str, object]) -> Any:
+        body = _json.encode({"receipt": self._message._receipt, **fields})
+        return await self._retry(lambda: self._transport.request("POST", f"{self._path}/{route}", body))
 
-        def read() -> Awaitable[Any]:
-            return self._transport.request("POST", f"{self._path}/memos", _json.encode(body))
-
+    async def _read(self, listing: Listing) -> None:
+        fields: dict[str, object] = {"waits": True} if listing == "outcomes" else {}
         while True:
-            page = await self._retry(read)
-            self.memos.update((each["key"], each) for each in page["memos"])
+            page = await self._post("child-results" if listing == "children" else "memos", fields)
+            self.pending_children.update(page.get("pending", ()))
+            for each in page.get(listing, ()):
+                if listing == "memos":
+                    self.memos[each["key"]] = each
+                elif listing == "outcomes":
+                    self.outcomes[each["key"], each["kind"]] = each
+                else:
+                    self.children.setdefault(each["key"], {})[each["index"]] = each
             if not page["nextCursor"]:
-                return _resolve(self._loaded)
-            body["cursor"] = page["nextCursor"]
+                return
+            fields["cursor"] = page["nextCursor"]
+
+    async def _send_children(self, key: str, jobs: list[dict[str, Any]]) -> None:
+        sent = 0
+
+        async def post(page: Sequence[dict[str, Any]]) -> list[None]:
+            nonlocal sent
+            fields = {"key": key, "count": len(jobs), "at": sent, "jobs": page}
+            queues = (job["queue"] for job in page)
+            await with_queues(self._transport, queues, lambda: self._post("children", fields))
+            sent += len(page)
+            return []
+
+        for page in _workflows.pages(jobs):
+            await in_halves(page, post)
 
     async def _write(self) -> None:
         while True:
@@ -182,7 +271,9 @@ class RunStore:
                     raise JobCancelled from None
                 if not has_warned and not _errors.is_worth_retrying(error):
                     has_warned = True
-                    _log.warning("%r waits for room for its memos or output: %s", self._message, error)
+                    _log.warning(
+                        "%r waits for room for its memos, output or children: %s", self._message, error
+                    )
                 await asyncio.sleep(backoff(failures, error))
 
 
@@ -226,6 +317,9 @@ class _Append:
         except LanewayError as error:
             if error.status == 413 and len(items) > 1:
                 raise
+            if error.status == 400 and len(items) > 1:
+                # One job's value must not fail the others.
+                return [result for item in items for result in await self._post([item])]
             return [error] * len(items)
         return [
             _errors.of_detail(each["error"]) if each.get("error") else None for each in response["results"]
@@ -239,18 +333,19 @@ def _explained(error: LanewayError) -> Exception:
     if error.code == "payload_too_large" or error.status == 413:
         # Another attempt would meet the same limit.
         return DeadLetter(f"payload_too_large: {error}")
-    return error
+    # Such as a value that the broker cannot parse, or a wait in a FIFO queue.
+    return DeadLetter(str(error)) if error.status == 400 else error
 
 
-def _new_future() -> Future[None]:
-    future: Future[None] = Future()
+def _new_future() -> Future[BaseException | None]:
+    future: Future[BaseException | None] = Future()
     # A waiter that is cancelled must not cancel it for the others.
     future.set_running_or_notify_cancel()
     return future
 
 
-def _resolve(future: Future[None] | None) -> None:
+def _resolve(future: Pending, error: BaseException | None = None) -> None:
     if future and not future.done():
         # An event loop that waited for it may be closed.
         with contextlib.suppress(RuntimeError):
-            future.set_result(None)
+            future.set_result(error)

@@ -387,6 +387,8 @@ class JobRunner:
         elif attempt.is_last:
             attempt.confirm_start = partial(self._starts.confirm_from_thread, message, self._loop)
         attempt.before_call = self._before_call
+        # Both came with feature level 10.
+        attempt.may_reset_output = bool(self.source.hints.get("takesCosts"))
         return self._launch(job, message)
 
     async def _before_call(self, method: str, path: str) -> None:

@@ -9,7 +9,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from functools import partial
+from functools import lru_cache, partial
 from time import monotonic
 from typing import TypedDict
 
@@ -305,11 +305,15 @@ class AsyncWorker:
             await asyncio.sleep(_RELEASE_POLL_SECONDS)
 
     def _enqueue(self, settlement: Settlement) -> None:
-        if settlement.message._attempt.is_in_transaction:
+        attempt = settlement.message._attempt
+        if (attempt.pauses or attempt.charge is not None) and not self._source.hints.get("takesCosts"):
+            attempt.pauses, attempt.charge = False, None
+            _warn_of_costs_once(self._source.queue)
+        if attempt.is_in_transaction:
             self._forget(settlement.message)
         else:
-            settlement.message._attempt.outlasts_outage = True
-            settlement.message._attempt.ended = monotonic()
+            attempt.outlasts_outage = True
+            attempt.ended = monotonic()
             self._settler.add(settlement)
         self._wake.set()
 
@@ -562,6 +566,11 @@ def are_empty(workers: Sequence[AsyncWorker]) -> bool:
     if any(len(each._leases) > each._dispatcher.delayed for each in workers):
         return False
     return min(each._empty_at for each in workers) > max(each._settled_at for each in workers)
+
+
+@lru_cache
+def _warn_of_costs_once(queue: str) -> None:
+    _log.warning("%r ignores charges and pauses, which need a message queue and feature level 10", queue)
 
 
 def _refusal(settlement: Settlement, rejection: LanewayError) -> str | None:

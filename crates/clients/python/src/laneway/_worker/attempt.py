@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +22,8 @@ class Attempt:
     can_dead_letter = True
     # Whether the broker has said that a limit ends it.
     has_broker_limit = False
+    # An older broker would refuse the request that takes output back.
+    may_reset_output = True
     backoff: wire.RetryPolicy | None = None
     timeout: float | None = None
     on_timeout: OnTimeout | None = None
@@ -49,6 +51,10 @@ class Attempt:
     gives_up = False
     # As JSON.
     result = b""
+    # What its outcome carries: the waits that it sleeps on, what it has used, and a pause of its tenant.
+    waits: Sequence[object] = ()
+    charge: int | None = None
+    pauses = False
     log: DeliveryLog | None = None
     sentry_scopes: tuple[Any, Any] | None = None
 

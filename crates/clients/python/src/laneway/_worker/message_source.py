@@ -172,8 +172,13 @@ def _without_log(entry: object) -> object:
 
 def _entry(settlement: Settlement) -> object:
     entry, fields = _outcome(settlement), _reasons(settlement)
-    if log := settlement.message._attempt.log:
-        fields["log"] = log.take()
+    attempt = settlement.message._attempt
+    if attempt.log:
+        fields["log"] = attempt.log.take()
+    if attempt.charge is not None:
+        fields["charge"] = attempt.charge
+    if attempt.pauses and settlement.verb == "nack":
+        fields |= {"pause": True, "delay": max(1, math.ceil(settlement.delay or 0))}
     if not fields:
         return entry
     return (entry if isinstance(entry, dict) else {"receipt": entry}) | fields
@@ -198,6 +203,8 @@ def _outcome(settlement: Settlement) -> object:
         case "release":
             return {"receipt": receipt, "delay": delay} if delay else receipt
         case "sleep":
+            if waits := settlement.message._attempt.waits:
+                return {"receipt": receipt, "waits": waits}
             return {"receipt": receipt, "delay": delay}
         case "nack" | "dead-letter":
             return _failure(settlement)

@@ -104,6 +104,9 @@ def decide(
     if fate.verb in ("release", "sleep"):
         return fate
     is_spent = attempt.attempts_max and attempt.starts >= attempt.attempts_max
+    if attempt.pauses and attempt.record.get("maxAttempts"):
+        # Only a nack can pause, and the broker enforces this limit itself.
+        is_spent = False
     if is_unknown_job(error):
         # Only the broker knows whether another worker has declared it.
         if attempt.record:
@@ -160,6 +163,8 @@ def conclude(
     attempt = attempt_of(message)
     if error is not None and attempt.backoff:
         backoff = _retries.delay_after(attempt.number, attempt.backoff)
+    if error is not None and not isinstance(error, Failed):
+        attempt.pauses = isinstance(error, RetryAfter) and error.pause and not is_interrupted
     fate = decide(attempt, error, backoff, is_interrupted)
     if fate.level:
         # The handler may have configured logging.
