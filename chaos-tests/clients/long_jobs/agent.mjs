@@ -1,4 +1,4 @@
-// The job of `scenario.py`. With RELAY_PORT, it is the relay to the browser.
+// The jobs of `scenario.py`. With RELAY_PORT, it is the relay to the browser.
 import { appendFileSync, existsSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
@@ -6,8 +6,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 const { Client } = createRequire(import.meta.url)('../../../crates/clients/typescript');
 const client = new Client();
+const agents = client.messageQueue('agents');
 
-/** @type {(event: string, step: number) => void} */
+/** @type {(event: string, step: number | string) => void} */
 const note = (event, step) => appendFileSync('calls', `${event} ${step}\n`);
 
 /** @type {(job: any, step: number) => Promise<number>} */
@@ -21,12 +22,49 @@ const call = async (job, step) => {
   return step * step;
 };
 
-client.messageQueue('agents').job('answer', async (/** @type {unknown} */ _, /** @type {any} */ job) => {
+agents.job('answer', async (/** @type {unknown} */ _, /** @type {any} */ job) => {
   for (let step = 0; step < 10; step++) {
     const square = await job.memo(`step ${step}`, call, job, step);
     note('stored', step);
     for (let number = 0; number < 100; number++) await job.emit(`${square}+${number} `);
   }
+});
+
+/** @type {(job: any, question: string) => Promise<string[]>} */
+const plan = async (job, question) => {
+  note('planned', question);
+  const urls = Array.from({ length: 10 }, (_, number) => `${question}-${number}`);
+  for (const url of urls) await job.emit(`${url}? `);
+  return urls;
+};
+
+/** @type {(job: any, pages: string[]) => Promise<string>} */
+const summarize = async (job, pages) => {
+  for (const page of pages) await job.emit(`${page}! `);
+  return pages.join(' ');
+};
+
+const fetchPage = agents.job('fetch', async (/** @type {{ url: string }} */ { url }, /** @type {any} */ job) => {
+  note('fetch', `${url} ${job.id}`);
+  if (url.startsWith('endless')) await job.waitFor('never');
+  return url.toUpperCase();
+});
+
+const read = agents.job('read', async (/** @type {{ url: string }} */ { url }, /** @type {any} */ job) => {
+  note('read', `${url} ${job.id}`);
+  await job.waitFor('go');
+  return job.child('fetch', fetchPage.call({ url }));
+});
+
+agents.job('research', async (/** @type {{ question: string }} */ { question }, /** @type {any} */ job) => {
+  const urls = await job.memo('plan', plan, job, question);
+  if (!(await job.waitFor('approval', { timeoutMs: 3 * 86_400_000, default: false }))) return 'declined';
+  const calls = urls.map((/** @type {string} */ url) => read.call({ url }));
+  const pages = await job.children('read', calls).finally(async () => {
+    while (existsSync('hold-children')) await sleep(20);
+  });
+  await job.waitFor('publish');
+  return job.memo('answer', summarize, job, pages);
 });
 
 /** @type {(key: string, value: unknown) => unknown} */

@@ -1,5 +1,5 @@
 # mypy: allow-untyped-decorators
-"""The job of `scenario.py`. As a program, it is the relay to the browser."""
+"""The jobs of `scenario.py`. As a program, it is the relay to the browser."""
 
 import json
 import os
@@ -10,8 +10,10 @@ from aiohttp import web
 
 import laneway
 
+agents = laneway.Client().message_queue("agents")
 
-def note(event: str, step: int) -> None:
+
+def note(event: str, step: object) -> None:
     with open("calls", "a") as file:
         file.write(f"{event} {step}\n")
 
@@ -26,13 +28,56 @@ def call(job: laneway.Job, step: int) -> int:
     return step * step
 
 
-@laneway.Client().message_queue("agents").job
+@agents.job
 def answer(job: laneway.Job) -> None:
     for step in range(10):
         square = job.memo(f"step {step}", call, job, step)
         note("stored", step)
         for number in range(100):
             job.emit(f"{square}+{number} ")
+
+
+def plan(job: laneway.Job, question: str) -> list[str]:
+    note("planned", question)
+    urls = [f"{question}-{number}" for number in range(10)]
+    for url in urls:
+        job.emit(f"{url}? ")
+    return urls
+
+
+def summarize(job: laneway.Job, pages: list[str]) -> str:
+    for page in pages:
+        job.emit(f"{page}! ")
+    return " ".join(pages)
+
+
+@agents.job
+def fetch(job: laneway.Job, url: str) -> str:
+    note("fetch", f"{url} {job.id}")
+    if url.startswith("endless"):
+        job.wait_for("never")
+    return url.upper()
+
+
+@agents.job
+def read(job: laneway.Job, url: str) -> str:
+    note("read", f"{url} {job.id}")
+    job.wait_for("go")
+    return str(job.child("fetch", fetch.call(url=url)))
+
+
+@agents.job
+def research(job: laneway.Job, question: str) -> str:
+    urls = job.memo("plan", plan, job, question)
+    if not job.wait_for("approval", timeout=3 * 86_400, default=False):
+        return "declined"
+    try:
+        pages = job.children("read", [read.call(url=url) for url in urls])
+    finally:
+        while Path("hold-children").exists():
+            time.sleep(0.02)
+    job.wait_for("publish")
+    return job.memo("answer", summarize, job, pages)
 
 
 async def relay(request: web.Request) -> web.StreamResponse:

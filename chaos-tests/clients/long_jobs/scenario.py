@@ -1,12 +1,14 @@
-"""On three nodes, a job makes ten memoized calls and emits 5,000 values, while Chromium follows it.
+"""Two jobs run on a secure cluster of three nodes, while Chromium follows them.
 
-It meets a deploy, a killed worker, a killed leader and a killed relay. No stored call may run again, and the
-browser must end with exactly the right text. The worker has a consumer's key, and the relay a producer's.
+One makes ten memoized calls and emits 5,000 values. The other waits for approvals and for children. Both meet
+a deploy, a killed worker and a killed leader. No stored call or child may run again, and the browser must end
+with exactly the right text. The worker has a consumer's key, and the relay and the sender a producer's.
 
 Usage: scenario.py BINARY [python|typescript]...
 """
 
 import atexit
+import itertools
 import json
 import os
 import re
@@ -55,12 +57,14 @@ TEXT = "".join(
 PAGE = """<!doctype html><base href="%s"><p id="answer"></p><script>
 const id = '%s';
 %s
-let starts = 0;
+let [starts, values] = [0, 0];
 source.addEventListener('message', ({ data }) => {
   const { kind, value, state } = JSON.parse(data);
   if (kind === 'start') starts++;
-  if (kind === 'end' || (kind === 'output' && value.includes('.200')))
-    fetch(location, { method: 'POST', body: JSON.stringify({ text: answer.textContent, starts, state }) });
+  if (kind === 'output') values++;
+  const body = () => JSON.stringify({ text: answer.textContent, starts, values, state });
+  if (kind === 'end' || kind === 'wait' || (kind === 'output' && value.includes('.200')))
+    fetch(location, { method: 'POST', body: body() });
 });
 </script>"""
 
@@ -104,7 +108,7 @@ class Program:
 
 
 def serve_page(stack: ExitStack, page: str, reports: list[dict[str, Any]]) -> str:
-    """Returns the page's URL. The page reports its text halfway through each call, and at the job's end."""
+    """Returns the page's URL. The page reports halfway through each call, at a wait and at the end."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -135,40 +139,88 @@ def start_cluster(stack: ExitStack, binary: str) -> list[Program]:
     return [Program(stack, name, [binary, "serve", "--config", f"prod/{name}/node.toml"]) for name in names]
 
 
-def run(stack: ExitStack, binary: str, language: str) -> str:
-    def ctl(command: str) -> str:
-        return subprocess.check_output(
-            [binary, "ctl", *command.split()], text=True, stderr=subprocess.PIPE
-        ).strip()
+class Deployment:
+    """The cluster, a worker and a relay."""
 
-    def has_queue() -> bool:
-        with suppress(subprocess.CalledProcessError):
-            ctl("queue create agents --for-jobs")
-            return True
-        return False
+    def __init__(self, stack: ExitStack, binary: str, language: str) -> None:
+        def ctl(command: str) -> str:
+            return subprocess.check_output(
+                [binary, "ctl", *command.split()], text=True, stderr=subprocess.PIPE
+            ).strip()
 
-    nodes = start_cluster(stack, binary)
-    wait_until("the cluster", has_queue)
-    producer, consumer = (ctl(f"keys create {role} --role {role}") for role in ("producer", "consumer"))
-    client = stack.enter_context(laneway.Client())
-    for name in ("calls", "hold-2", "hold-4", "hold-6", "hold-8"):
+        def has_queue() -> bool:
+            with suppress(subprocess.CalledProcessError):
+                ctl("queue create agents --for-jobs")
+                return True
+            return False
+
+        self._stack, self._nodes = stack, start_cluster(stack, binary)
+        wait_until("the cluster", has_queue)
+        producer, consumer = (ctl(f"keys create {role} --role {role}") for role in ("producer", "consumer"))
+        self._admin = stack.enter_context(laneway.Client())
+        self.client = stack.enter_context(laneway.Client(token=producer))
+        self.agents = self.client.message_queue("agents")
+        Path("calls").touch()
+        (worker_command, relay_command), self._port = PROGRAMS[language], free_port()
+        self.worker = Program(stack, "worker", worker_command + WORKER_FLAGS, LANEWAY_TOKEN=consumer)
+        self.relay = Program(
+            stack, "relay", relay_command, LANEWAY_TOKEN=producer, RELAY_PORT=str(self._port)
+        )
+        wait_until("the relay", lambda: is_listening(self._port))
+        self.reports: list[dict[str, Any]] = []
+
+    def follow(self, id: str) -> None:
+        page = PAGE % (f"http://127.0.0.1:{self._port}", id, MANUAL_SCRIPT)
+        url = serve_page(self._stack, page, self.reports)
+        Program(self._stack, "chromium", [os.environ.get("CHROMIUM", "chromium"), *CHROMIUM_FLAGS, url])
+
+    def last_report(self) -> dict[str, Any]:
+        wait_until("the job's end", lambda: any(each.get("state") for each in self.reports))
+        [last] = (each for each in self.reports if each.get("state"))
+        return last
+
+    def stop_worker(self) -> None:
+        self.worker.process.terminate()
+        assert self.worker.process.wait(WAIT_SECONDS) == 0
+
+    def leader(self) -> Program:
+        [leader] = self._admin.call(api.get_v1_routing())["leaders"]
+        assert leader
+        return self._nodes[leader - 1]
+
+    def reach_wait(self, id: str, key: str) -> None:
+        job = self.client.job(id)
+        wait_until(
+            f"the wait {key}", lambda: [each["key"] for each in job.status().get("waits", [])] == [key]
+        )
+
+    def reach_children(self, name: str, question: str, key: str) -> list[str]:
+        """Returns the ids of the question's ten jobs with this name, once each waits for `key`."""
+
+        def ids() -> list[str]:
+            return list({each.split()[-1] for each in noted(f"{name} {question}")})
+
+        wait_until(f"the jobs {name}", lambda: len(ids()) >= 10)
+        for id in ids():
+            self.reach_wait(id, key)
+        return ids()
+
+
+def noted(start: str) -> list[str]:
+    return [each for each in Path("calls").read_text().splitlines() if each.startswith(start)]
+
+
+def memos(deployment: Deployment) -> str:
+    worker, relay, reports = deployment.worker, deployment.relay, deployment.reports
+    for name in ("hold-2", "hold-4", "hold-6", "hold-8"):
         Path(name).touch()
-    handle = client.message_queue("agents").declare("answer")(lambda: None).send()
-
-    (worker_command, relay_command), port = PROGRAMS[language], free_port()
-    worker = Program(stack, "worker", worker_command + WORKER_FLAGS, LANEWAY_TOKEN=consumer)
-    relay = Program(stack, "relay", relay_command, LANEWAY_TOKEN=producer, RELAY_PORT=str(port))
-    wait_until("the relay", lambda: is_listening(port))
-    reports: list[dict[str, Any]] = []
-    page = serve_page(stack, PAGE % (f"http://127.0.0.1:{port}", handle.id, MANUAL_SCRIPT), reports)
-    Program(stack, "chromium", [os.environ.get("CHROMIUM", "chromium"), *CHROMIUM_FLAGS, page])
+    deployment.follow(deployment.agents.declare("answer")(lambda: None).send().id)
 
     def reach(step: int) -> None:
         wait_until(f"step {step}", lambda: any(each["text"].endswith(f"{step}.200é ") for each in reports))
 
     reach(2)
-    worker.process.terminate()
-    assert worker.process.wait(WAIT_SECONDS) == 0
+    deployment.stop_worker()
     Path("hold-2").unlink()
     worker.start()
 
@@ -178,36 +230,80 @@ def run(stack: ExitStack, binary: str, language: str) -> str:
     worker.start()
 
     reach(6)
-    [leader] = client.call(api.get_v1_routing())["leaders"]
-    assert leader
+    leader = deployment.leader()
     # The job emits while its leader dies.
     Path("hold-6").unlink()
-    nodes[leader - 1].kill()
+    leader.kill()
 
     reach(8)
     relay.kill()
     Path("hold-8").unlink()
     relay.start()
 
-    wait_until("the job's end", lambda: any(each.get("state") for each in reports))
-    [last] = (each for each in reports if each.get("state"))
+    last = deployment.last_report()
     assert (last["state"], last["text"]) == ("succeeded", TEXT), last
     assert all(TEXT.startswith(each["text"]) for each in reports)
-    notes = Path("calls").read_text().splitlines()
+    notes = noted("")
     for step in range(10):
         assert f"called {step}" not in notes[notes.index(f"stored {step}") :], f"step {step} ran again"
     calls = [notes.count(f"called {step}") for step in range(10)]
     assert calls[2] > 1 and calls[4] > 1, calls
-    return f"{last['starts']} runs, calls of each step {calls}, {len(TEXT.split())} values in the browser"
+    return f"{last['starts']} starts, calls of each step {calls}, {len(TEXT.split())} values in the browser"
+
+
+def waits(deployment: Deployment) -> str:
+    client, worker = deployment.client, deployment.worker
+    research = deployment.agents.declare("research")(lambda question: None)
+    job = research.send("sky")
+    deployment.follow(job.id)
+    wait_until("the browser", lambda: deployment.reports)
+    deployment.reach_wait(job.id, "approval")
+    deployment.stop_worker()
+    worker.start()
+
+    Path("hold-children").touch()
+    assert [job.wake(True, name="approval") for _ in range(2)] == [True, False]
+    reads = deployment.reach_children("read", "sky", "go")
+    # The parent has sent its children, and has not begun to wait for them.
+    assert job.status()["state"] == "running"
+    worker.kill()
+    Path("hold-children").unlink()
+    worker.start()
+
+    deployment.reach_wait(job.id, "read")
+    deployment.leader().kill()
+    assert all(client.job(id).wake(name="go") for id in reads)
+    # The second approval has not reached this step.
+    deployment.reach_wait(job.id, "publish")
+    assert job.wake(name="publish")
+
+    plan, answer = [f"sky-{each}? " for each in range(10)], [f"SKY-{each}! " for each in range(10)]
+    last = deployment.last_report()
+    assert (last["state"], last["text"]) == ("succeeded", "".join(plan + answer)), last
+    # Only the killed worker has made the browser discard the plan, and get it again.
+    assert (last["starts"], last["values"]) == (2, 2 * len(plan) + len(answer)), last
+    counts = [len(noted("planned sky")), len(set(noted("read sky"))), len(noted("fetch sky"))]
+    assert counts == [1, 10, 10], counts
+
+    (endless := research.send("endless")).wake(True, name="approval")
+    for id in (descendants := deployment.reach_children("read", "endless", "go")):
+        client.job(id).wake(name="go")
+    descendants += deployment.reach_children("fetch", "endless", "never")
+    endless.cancel()
+    wait_until(
+        "the cancel", lambda: all(client.job(id).status()["state"] == "cancelled" for id in descendants)
+    )
+    return f"{last['values']} values in the browser, {len(descendants)} descendants cancelled"
 
 
 def main(binary: str, *languages: str) -> None:
     binary = str(Path(binary).resolve())
-    for language in languages or PROGRAMS:
+    for language, scenario in itertools.product(languages or PROGRAMS, (memos, waits)):
         os.chdir(folder := tempfile.mkdtemp(prefix="laneway-long-jobs-"))
-        print(f"{language}: if it fails, the logs stay in {folder}", flush=True)
+        name = f"{language}, {scenario.__name__}"
+        print(f"{name}: if it fails, the logs stay in {folder}", flush=True)
         with ExitStack() as stack:
-            print(f"{language}: {run(stack, binary, language)}", flush=True)
+            print(f"{name}: {scenario(Deployment(stack, binary, language))}", flush=True)
         shutil.rmtree(folder, ignore_errors=True)
 
 
