@@ -56,6 +56,24 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
     ),
     (
         Check::Python,
+        "a follower gets each value once across a sleep",
+        &["test_long_jobs.py::test_async_jobs_of_a_workflow_keep_their_memos_through_a_sleep*"],
+    ),
+    (
+        Check::Python,
+        "a job may have 10,000 memos",
+        &["test_long_jobs.py::test_a_job_that_a_test_has_made_needs_no_broker"],
+    ),
+    (
+        Check::Python,
+        "a memo's date no longer arrives as text",
+        &[
+            "test_long_jobs.py::test_a_memo_has_the_type_of_what_its_function_lets_it_await[Awaitable-*",
+            "test_long_jobs.py::test_a_memo_has_the_type_of_what_its_function_lets_it_await[asyncio.Only*",
+        ],
+    ),
+    (
+        Check::Python,
         "an error no longer quotes a value",
         &["test_values.py::test_an_argument_that_loses_its_type_or_a_part_is_logged_once[Note-value11-*"],
     ),
