@@ -6,6 +6,7 @@
 mod catalog;
 mod command;
 pub mod controls;
+pub mod costs;
 pub(crate) mod exceptions;
 pub(crate) mod forms;
 pub mod jobs;

@@ -3,6 +3,7 @@
 //! record.
 
 pub(crate) mod actions;
+pub(crate) mod children;
 mod damage;
 pub(crate) mod delete;
 pub(crate) mod events;

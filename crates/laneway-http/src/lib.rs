@@ -41,6 +41,7 @@ mod server;
 mod sns;
 mod sqs;
 mod stamp;
+mod waits;
 mod topics;
 mod warning;
 

@@ -13,7 +13,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, check_names, quoted};
 use crate::queues::call::{Call, NoFields};
-use crate::sending::{job_retry, shown_retry_policy};
+use crate::sending::{job_cost, job_retry, shown_retry_policy};
 use crate::{json, stamp};
 
 const QUEUE_NAME_BYTES_MAX: usize = 80;
@@ -148,6 +148,8 @@ fn from_wire(spec: wire::ScheduleSpec) -> Result<(Definition, Content), ApiError
     let keep = spec.message.keep;
     let retry = job_retry(spec.message.max_attempts, spec.message.backoff, keep.is_some());
     let retry = retry.map_err(|why| ApiError::bad_request(format!("message.{why}")))?;
+    let cost = job_cost(spec.message.cost, keep.is_some());
+    let cost = cost.map_err(|why| ApiError::bad_request(format!("message.{why}")))?;
     let definition = Definition {
         times,
         time_zone: spec.time_zone.unwrap_or_default(),
@@ -164,6 +166,7 @@ fn from_wire(spec: wire::ScheduleSpec) -> Result<(Definition, Content), ApiError
         },
         paused: spec.paused == Some(true),
         job: keep.map(|seconds| (seconds, retry)),
+        cost,
     };
     let content = Content {
         body: spec.message.body,
@@ -187,6 +190,7 @@ fn to_wire(call: &Call, schedule: Schedule) -> wire::Schedule {
     if let Some((keep, retry)) = definition.job {
         (spec.message.keep, spec.message.max_attempts) = (Some(keep), retry.attempts_max);
         spec.message.backoff = retry.backoff.map(shown_retry_policy);
+        spec.message.cost = definition.cost;
     }
     spec.missed = Some(match definition.missed {
         Missed::Latest => wire::Missed::Latest,

@@ -71,6 +71,13 @@ pub(crate) fn job_retry(
     }
 }
 
+pub(crate) fn job_cost(cost: Option<u32>, is_job: bool) -> Result<Option<u32>, String> {
+    if cost.is_some() && !is_job {
+        return Err("cost needs keep".to_owned());
+    }
+    Ok(cost)
+}
+
 fn chosen_id(text: &str, is_job: bool) -> Result<u128, String> {
     if !is_job {
         return Err("jobId needs keep".to_owned());
@@ -119,6 +126,7 @@ pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String>
         priority: message.priority.unwrap_or(0),
         unique: message.unique_key.map(|key| Unique { key, replaces }),
         ttl_ms: message.ttl.map(|seconds| u64::from(seconds) * 1000),
+        wait_seconds_max: message.max_wait,
         ..Controls::default()
     };
     let attributes = message.attributes.into_iter();
@@ -126,6 +134,7 @@ pub(crate) fn new_message(message: wire::JobMessage) -> Result<Outgoing, String>
     let job = JobRequest {
         chosen_id: message.job_id.map(|text| chosen_id(&text, is_job)).transpose()?,
         retry: job_retry(message.max_attempts, message.backoff, is_job)?,
+        cost: job_cost(message.cost, is_job)?,
     };
     let message = NewMessage {
         body: message.body.into(),

@@ -5,12 +5,14 @@
 
 pub(crate) mod actions;
 pub(crate) mod arguments;
+pub mod children;
 pub(crate) mod damage;
 pub(crate) mod delete;
 pub(crate) mod errors;
 pub(crate) mod find;
 pub(crate) mod list;
 pub(crate) mod lists;
+pub(crate) mod outcomes;
 pub(crate) mod packs;
 pub(crate) mod read;
 pub(crate) mod select;
@@ -35,6 +37,7 @@ pub use self::lists::cursor::EventId;
 pub use self::lists::follow::{Follower, JobEvent};
 pub use self::lists::memos::Memo;
 pub use self::lists::{Entry, Run, Span};
+pub use self::outcomes::WaitOutcome;
 pub use self::select::{JobSelection, SelectedJobs};
 pub use self::states::CountedJobs;
 use crate::background::{Runner, Task};

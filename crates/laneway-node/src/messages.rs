@@ -84,6 +84,7 @@ pub use records::log::{JobLog, LogLine};
 pub use records::names::{JobTotals, NameCounts, OUTCOMES, Tally, Times};
 pub use records::read::{JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
 pub use records::settling::Extras;
+pub use records::sleep::{JobSleep, SLEEP_SECONDS_MAX};
 pub use records::store_logs::DeliveryLog;
 pub(crate) use redrive::dry_run::is_idle;
 pub use rollups::store::{Gap, Window};

@@ -57,13 +57,14 @@ mod redrive;
 mod results;
 mod settle;
 mod subscription;
+mod waits;
 
 pub use append::{
     APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, AppendRequest, JobAppend, Memo, MemoPage, MemosRequest, NewMemo,
     OutputEntry,
 };
 pub use groups::{
-    GroupLimitRequest, GroupPauseRequest, GroupRequest, GroupSettings, PausedGroup, QueueGroup,
+    GroupLimitRequest, GroupPauseRequest, GroupRequest, GroupSettings, PauseReason, PausedGroup, QueueGroup,
     QueueGroupPage,
 };
 pub use jobs::{
@@ -91,6 +92,7 @@ pub use settle::{
     Rejection, Release, ReleaseRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
     WatchRequest, WatchResponse,
 };
+pub use waits::{NewWait, OpenWait, WaitKind, WaitOutcome};
 pub use subscription::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
     SubscriptionState,

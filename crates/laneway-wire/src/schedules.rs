@@ -159,6 +159,10 @@ pub struct ScheduleMessage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "backoff")]
     pub backoff: Option<crate::queues::RetryPolicy>,
+    /// What each run takes from the rates of its queue and tenant: 1, the default, up to their `count`.
+    /// Needs `keep`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u32>,
 }
 
 impl ScheduleMessage {

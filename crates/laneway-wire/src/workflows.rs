@@ -1,6 +1,7 @@
 //! Bodies of `/v1/jobs` and `/v1/workflows`. A job is a message with a record, and a workflow is a graph of
 //! steps, each with any number of jobs.
 
+mod children;
 mod damage;
 mod events;
 mod send;
@@ -11,12 +12,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub use self::children::{
+    ChildPage, ChildResult, ChildResultPage, ChildResultsRequest, ChildWait, JobParent, SendChildrenRequest,
+};
 pub use self::damage::Damage;
 pub use self::events::{JobEvent, JobEventKind, JobMemo, JobMemoPage};
 pub use self::send::{SendJobRequest, SendJobResponse};
 use crate::input;
 use crate::inspect::HistoryGap;
-use crate::queues::{Attributes, RetryPolicy, attributes, seconds, words};
+use crate::queues::{Attributes, OpenWait, RetryPolicy, attributes, seconds, words};
 
 /// Maximum number of steps of a workflow.
 pub const STEPS_MAX: usize = 100;
@@ -176,6 +180,12 @@ pub struct Job {
     /// Whether it sleeps until `dueAt` or a wake. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sleeping: bool,
+    /// The first 20 waits on which it sleeps. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<OpenWait>,
+    /// When its dead letter was last replayed, RFC 3339. Absent if it never was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replayed_at: Option<String>,
     /// Why no worker can get a `ready` job: a word of a message's `waitingFor`, such as `paused` or `rate`,
     /// or `groupPaused`. Absent if it waits only for a worker, and in the response to a `waitTime`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -183,6 +193,18 @@ pub struct Job {
     /// Absent if it has logged nothing, and in a listing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<JobLog>,
+    /// Absent unless it is a child, and without the permission `peek`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<JobParent>,
+    /// How many children it has sent. Absent if none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children: Option<u32>,
+    /// What each run takes from the rates. Absent if it is 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u32>,
+    /// What its latest run has reported as its cost. Absent if it reported none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charged: Option<u32>,
 }
 
 /// The last 16 KiB that a job has logged, over all its attempts.
@@ -215,7 +237,10 @@ pub struct JobLogLine {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct WakeRequest {
-    /// Any JSON value of up to 4 KiB, which the job's next run gets. Default null.
+    /// The wait that gets the value, 1 to 256 bytes. The first value wins, also before the job waits for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Any JSON value of up to 4 KiB, or 64 KiB with a `name`, which the job's next run gets. Default null.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<Box<RawValue>>,
 }
@@ -234,6 +259,9 @@ pub struct JobAttempt {
     /// RFC 3339.
     pub ended_at: Option<String>,
     pub outcome: AttemptOutcome,
+    /// Whether this `interrupted` run ended in a sleep or a wait, which uses no attempt. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub slept: bool,
     /// At most 256 bytes.
     pub error: Option<String>,
 }
@@ -364,7 +392,7 @@ pub struct StepRequest {
     pub jobs: Vec<WorkflowJob>,
 }
 
-/// A job for a step.
+/// A job for a step, or a child.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
@@ -398,6 +426,18 @@ pub struct WorkflowJob {
     /// In place of the queue's `retry`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<RetryPolicy>,
+    /// Only for a child: seconds for which its record lasts after its end, 1 minute to 30 days. By default
+    /// that of its parent. It lasts at least as long as the parent may read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "seconds")]
+    pub keep: Option<u32>,
+    /// Only for a child: seconds from when it is due until it expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "seconds")]
+    pub ttl: Option<u32>,
+    /// What each run takes from the rates of its queue and tenant: 1, the default, up to their `count`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u32>,
 }
 
 /// The record of a workflow.

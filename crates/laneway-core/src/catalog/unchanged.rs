@@ -49,8 +49,8 @@ impl CatalogMachine {
             }
             AdminAction::Change(id, QueueAction::Update(patch)) => {
                 let queue = catalog.queue(*id)?;
-                // An empty update removes the pauses of groups that have ended by the time of its entry.
-                if *patch == QueuePatch::default() && queue.group_pauses().next().is_some() {
+                // An empty update removes the pauses that have ended by the time of its entry.
+                if *patch == QueuePatch::default() && queue.next_pause_end().is_some() {
                     return None;
                 }
                 (queue, &queue.settings, patch)

@@ -94,7 +94,12 @@ impl MessageCommand {
                 let copies = sleeps.iter_mut().filter_map(|sleep| sleep.copy.as_mut());
                 copies.map(|copy| &mut copy.block).collect()
             }
+            Operation::Control(ControlOp::Wait(sleeps)) => {
+                let copies = sleeps.iter_mut().filter_map(|(sleep, _)| sleep.copy.as_mut());
+                copies.map(|copy| &mut copy.block).collect()
+            }
             Operation::Control(ControlOp::Wake(_, signal)) => vec![signal],
+            Operation::Control(ControlOp::WakeNamed(wake)) => vec![&mut wake.value],
             Operation::Control(ControlOp::Append(new)) => new.iter_mut().map(|it| &mut it.block).collect(),
             Operation::Control(ControlOp::StoreLogs(new)) => new.iter_mut().map(|it| &mut it.block).collect(),
             Operation::Control(ControlOp::RestoreJobs(jobs)) => {
@@ -135,6 +140,7 @@ impl MessageCommand {
                 receive_op!()
                 | ControlOp::Start(_)
                 | ControlOp::GiveBack(..)
+                | ControlOp::Debt(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Cancel(_)
                 | ControlOp::Expire
@@ -144,6 +150,7 @@ impl MessageCommand {
                 | ControlOp::SettleExpired(_)
                 | ControlOp::Retention(_)
                 | ControlOp::ForgetMemos(_)
+                | ControlOp::ForgetLists(_)
                 | ControlOp::ForgetSource(_),
             ) => Vec::new(),
         }

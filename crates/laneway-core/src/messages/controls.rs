@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::{Append, EditedReplay, GiveBack, JobId, Keep, NewLog, Recipient, RestoredJob, Sleep};
+use super::jobs::{Append, EditedReplay, GiveBack, JobId, Keep, NamedWake, NewLog, NewWait, Recipient, RestoredJob, Sleep};
 use super::settlement::Settlement;
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,
@@ -159,6 +159,15 @@ pub enum ControlOp {
     ForgetMemos(JobId),
     /// The reply is that of `Transfer`. Needs feature level 10.
     ReplayEdited(Box<EditedReplay>),
+    /// Records the debt of the queue's rate after a charge, for the next dispatcher. Needs feature level 10.
+    Debt(Grant),
+    /// Like `Sleep`, but each job sleeps only until one of its waits has an outcome, and its timeline keeps
+    /// the run. Needs feature level 10.
+    Wait(Vec<(Sleep, Vec<NewWait>)>),
+    /// Needs feature level 10.
+    WakeNamed(NamedWake),
+    /// Like `ForgetMemos`, and also deletes the output. Needs feature level 10.
+    ForgetLists(JobId),
 }
 
 /// One step of a purge that spares the messages in flight.
@@ -227,6 +236,9 @@ pub struct ControlItem {
 pub enum OnDuplicate {
     Ignore,
     Replace,
+    /// Like `Replace`, but the message is due at most so many seconds after the first one that it replaces.
+    /// Needs feature level 10.
+    ReplaceWithin(u32),
 }
 
 /// Stores a message only if `sequence` is above the last one of its source, however long ago that was.
@@ -264,6 +276,7 @@ pub struct Grant {
     /// The highest priority that another partition could deliver.
     pub priority_min: u8,
     /// The debt of the queue's rate with this grant. The next dispatcher starts from it.
+    /// With `Flag::Costs` it is the debt before the grant, because only the partition knows the costs.
     pub debt_us: u64,
 }
 

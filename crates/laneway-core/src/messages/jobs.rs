@@ -1,5 +1,6 @@
 //! The records of jobs. A job is a message with a record.
 
+mod children;
 mod details;
 mod dormant;
 mod legacy_packs;
@@ -14,6 +15,7 @@ mod retry;
 mod sleep;
 mod start;
 mod stored_attempts;
+mod waits;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -22,6 +24,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
+pub use self::children::*;
 pub use self::details::*;
 pub use self::dormant::*;
 pub use self::legacy_packs::*;
@@ -36,6 +39,7 @@ pub use self::retry::*;
 pub use self::sleep::*;
 pub use self::start::*;
 pub use self::stored_attempts::*;
+pub use self::waits::*;
 use super::controls::REASON_EXPIRED;
 use super::workflows::{Member, Phase};
 use super::{Delivery, Position, standard_slot};
@@ -327,8 +331,13 @@ impl JobRecord {
             .or_else(|| is_held.then_some(JobState::Waiting))
     }
 
+    /// Whether its workflow or its parent decides how long it keeps its row.
+    pub(crate) fn is_held_by_others(&self) -> bool {
+        self.member.is_some() || self.holder().is_some()
+    }
+
     pub(crate) fn expires(&self) -> Option<WallTime> {
-        let (ended, _) = self.end.filter(|_| self.member.is_none())?;
+        let (ended, _) = self.end.filter(|_| !self.is_held_by_others())?;
         Some(ended.plus_seconds(self.keep_seconds.into()))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::exceptions::is_exception;
+use super::exceptions::{QUEUE_PAUSE, is_exception};
 use super::metadata::{Flag, Setting};
 use super::{Queue, QueuePatch};
 
@@ -42,7 +42,7 @@ impl Rate {
 
     /// The debt of an empty bucket.
     pub fn capacity_us(self) -> u64 {
-        self.cost_us(self.burst.unwrap_or(self.count).max(1)) + self.slack_us()
+        self.cost_us(self.size()) + self.slack_us()
     }
 
     /// The highest debt that spending can leave.
@@ -57,7 +57,42 @@ impl Rate {
 
     /// The time until a token is available.
     pub fn wait_us(self, debt_us: u64) -> u64 {
-        (debt_us + self.cost_us(1)).saturating_sub(self.capacity_us())
+        self.wait_for_us(debt_us, 1)
+    }
+
+    /// The time until the bucket [covers](Self::covers) a job.
+    pub fn wait_for_us(self, debt_us: u64, cost: u32) -> u64 {
+        (debt_us + self.cost_us(cost.min(self.size()))).saturating_sub(self.capacity_us())
+    }
+
+    /// Whether a job may start after `spent` more tokens were taken. One that costs more than the bucket holds
+    /// starts when that is full, and overdraws it.
+    pub fn covers(self, debt_us: u64, spent: u32, cost: u32) -> bool {
+        self.available(debt_us).saturating_sub(spent) >= cost.min(self.size())
+    }
+
+    /// The tokens that a job takes. It costs more than `count` only if the rate was lowered after its send.
+    pub fn price(self, cost: u32) -> u32 {
+        cost.min(self.count)
+    }
+
+    /// The highest debt that jobs with costs can leave.
+    pub fn overdrawn_us_max(self) -> u64 {
+        self.debt_us_max() + self.cost_us(self.count - self.size())
+    }
+
+    /// The debt after taking further tokens, or after a refund. No charge stops deliveries for more than a day.
+    pub fn correct(self, debt_us: u64, tokens: i64) -> u64 {
+        let amount_us = self.cost_us(u32::try_from(tokens.unsigned_abs()).unwrap_or(u32::MAX));
+        if tokens < 0 {
+            return debt_us.saturating_sub(amount_us);
+        }
+        let limit_us = self.capacity_us() + u64::from(Self::PER_SECONDS_MAX) * 1_000_000;
+        debt_us.saturating_add(amount_us).min(limit_us).max(debt_us)
+    }
+
+    fn size(self) -> u32 {
+        self.burst.unwrap_or(self.count).max(1)
     }
 
     /// The debt after taking `tokens`. A bucket that was nearly full starts to refill a little late.
@@ -70,7 +105,9 @@ impl Rate {
     }
 
     fn cost_us(self, tokens: u32) -> u64 {
-        (u64::from(tokens) * self.period_us()).div_ceil(u64::from(self.count))
+        u64::from(tokens)
+            .saturating_mul(self.period_us())
+            .div_ceil(u64::from(self.count))
     }
 
     /// The time in which `count` tokens are refilled.
@@ -149,10 +186,16 @@ impl Queue {
             Flag::Keys,
             Flag::KeepsDeadJobs,
             Flag::InheritedRetention,
+            Flag::Costs,
         ]
         .into_iter()
         .filter_map(entry);
-        let entries = entries.chain(self.settings.metadata.iter().filter(|(key, _)| is_exception(key)));
+        let entries = entries.chain(
+            self.settings
+                .metadata
+                .iter()
+                .filter(|(key, _)| is_exception(key) || *key == QUEUE_PAUSE),
+        );
         entries.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 }

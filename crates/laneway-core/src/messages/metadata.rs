@@ -73,6 +73,8 @@ settings! {
         Priorities = "laneway.priorities";
         /// The queue has had a job with a chosen id in its group's slot, and not in the id's. It stays on.
         GroupedChosenIds = "laneway.groupedChosenIds";
+        /// The queue's rate has met a job with a cost, or a charge. It stays on, and needs feature level 10.
+        Costs = "laneway.costs";
     }
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::controls::{CONTROLLED_MAX, Unchanged};
-use super::jobs::{AppendError, RECORDS_MAX, SleepError};
+use super::jobs::{AppendError, RECORDS_MAX, SleepError, WakeError};
 use super::workflows::WorkflowReply;
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
 use crate::ids::{LaneId, Offset, ParseIdError, hex_digits, write_hex};
@@ -35,6 +35,7 @@ pub enum MessageReply {
     /// The messages that were deleted, and where the purge continues.
     PurgedWaiting(u64, Option<Position>),
     Appended(Vec<Result<(), AppendError>>),
+    Woken(Result<(), WakeError>),
 }
 
 /// Why a command changed nothing.
@@ -66,6 +67,9 @@ pub enum Rejection {
         "the partition has {RECORDS_MAX} records of jobs and workflows, or more; delete finished ones with laneway ctl job delete or workflow delete, or keep them for a shorter time"
     )]
     RecordsFull,
+    /// The receive has leased nothing, because its grant does not cover the next job, which has this cost.
+    #[error("the queue's rate has too few tokens for a job that costs {0}")]
+    NeedsTokens(u32),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

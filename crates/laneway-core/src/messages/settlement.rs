@@ -30,6 +30,8 @@ pub enum SettlePart {
     Log(Receipt, Option<Offset>, Block),
     /// The delivery's log could not be stored.
     LogLeftOut(Receipt),
+    /// What the delivery has cost. Needs feature level 10.
+    Charge(Receipt, u32),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -50,7 +52,7 @@ impl SettlePart {
     pub fn block_mut(&mut self) -> Option<&mut Block> {
         match self {
             Self::Value(_, block) | Self::Log(_, _, block) => Some(block),
-            Self::Reason(..) | Self::Details(..) | Self::LogLeftOut(_) => None,
+            Self::Reason(..) | Self::Details(..) | Self::LogLeftOut(_) | Self::Charge(..) => None,
         }
     }
 
@@ -58,14 +60,17 @@ impl SettlePart {
     pub fn text_bytes(&self) -> usize {
         match self {
             Self::Details(_, details) => details.bytes(),
-            Self::Value(..) | Self::Reason(..) | Self::Log(..) | Self::LogLeftOut(_) => 0,
+            Self::Value(..) | Self::Reason(..) | Self::Log(..) | Self::LogLeftOut(_) | Self::Charge(..) => 0,
         }
     }
 
     /// The receipt that it names itself. A sleep's log has one that the settle lacks.
     pub fn receipt(&self) -> Option<Receipt> {
         match self {
-            Self::Details(receipt, _) | Self::Log(receipt, ..) | Self::LogLeftOut(receipt) => Some(*receipt),
+            Self::Details(receipt, _)
+            | Self::Log(receipt, ..)
+            | Self::LogLeftOut(receipt)
+            | Self::Charge(receipt, _) => Some(*receipt),
             Self::Value(..) | Self::Reason(..) => None,
         }
     }

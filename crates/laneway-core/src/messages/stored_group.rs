@@ -6,8 +6,10 @@ use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::jobs::{JobRetry, JobSpec, LogGap, SenderId};
+use super::costs::JobCost;
+use super::jobs::{Family, JobRetry, JobSpec, LogGap, SenderId, Wait, Waits};
 use super::workflows::{Plan, StepPlan};
+use crate::time::WallTime;
 
 /// A later field of a [`JobSpec`] or [`Plan`]. Variants are only added at the end, each with a feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -15,6 +17,14 @@ pub(super) enum JobPart {
     LogGap(LogGap),
     /// Needs feature level 10.
     Owner(SenderId),
+    /// Needs feature level 10.
+    Family(Box<Family>),
+    /// Needs feature level 10.
+    Cost(JobCost),
+    /// Needs feature level 10.
+    Waits(Waits),
+    /// Needs feature level 10.
+    Replayed(WallTime),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +33,28 @@ pub(super) struct Extended(bool, Option<Box<str>>, Vec<JobPart>);
 impl Extended {
     pub(super) fn of(spec: &JobSpec) -> Self {
         Self(spec.is_truncated, spec.group.clone(), spec.parts())
+    }
+
+    /// Adds to each time in it, and wraps around.
+    pub(super) fn shifted(mut self, us: u64) -> Self {
+        let shift = |time: WallTime| WallTime(time.0.wrapping_add(us));
+        for part in &mut self.2 {
+            if let JobPart::Waits(waits) = part {
+                waits.map_deadlines(shift);
+            } else if let JobPart::Replayed(time) = part {
+                *time = shift(*time);
+            }
+        }
+        self
+    }
+
+    pub(super) fn waits(&self) -> &[Wait] {
+        for part in &self.2 {
+            if let JobPart::Waits(waits) = part {
+                return waits;
+            }
+        }
+        &[]
     }
 
     pub(super) fn into_spec(self, name: Box<str>, chosen_id: Option<u128>, retry: JobRetry) -> JobSpec {
@@ -35,11 +67,19 @@ impl Extended {
             group,
             log_gap: None,
             owner: None,
+            waits: Waits::default(),
+            replayed: None,
+            family: None,
+            cost: JobCost::default(),
         };
         for part in parts {
             match part {
                 JobPart::LogGap(gap) => spec.log_gap = Some(gap),
                 JobPart::Owner(owner) => spec.owner = Some(owner),
+                JobPart::Waits(waits) => spec.waits = waits,
+                JobPart::Replayed(time) => spec.replayed = Some(time),
+                JobPart::Family(family) => spec.family = Some(family),
+                JobPart::Cost(cost) => spec.cost = cost,
             }
         }
         spec
@@ -48,7 +88,12 @@ impl Extended {
 
 impl JobSpec {
     fn parts(&self) -> Vec<JobPart> {
-        let parts = [self.log_gap.map(JobPart::LogGap), self.owner.map(JobPart::Owner)];
+        let parts = [
+            self.log_gap.map(JobPart::LogGap),
+            self.owner.map(JobPart::Owner), (!self.waits.is_empty()).then(|| JobPart::Waits(self.waits.clone())), self.replayed.map(JobPart::Replayed),
+            self.family.clone().map(JobPart::Family),
+            (self.cost != JobCost::default()).then_some(JobPart::Cost(self.cost)),
+        ];
         parts.into_iter().flatten().collect()
     }
 }
@@ -178,7 +223,7 @@ impl From<StoredPlan> for Plan {
         let Extended(parks, group, parts) = stored.parks;
         let owner = parts.into_iter().find_map(|part| match part {
             JobPart::Owner(owner) => Some(owner),
-            JobPart::LogGap(_) => None,
+            JobPart::LogGap(_) | JobPart::Waits(_) | JobPart::Replayed(_) | JobPart::Cost(_) | JobPart::Family(_) => None,
         });
         Self {
             project: stored.project,

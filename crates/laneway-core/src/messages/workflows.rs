@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::packed::*;
 pub use super::jobs::WorkflowId;
-use super::jobs::{JobId, JobOptions, RecordFilter};
+use super::jobs::{JobId, JobOptions, NewChildren, RecordFilter};
 use super::stored_group::StoredPlan;
 use super::{Receipt, ReceiptError};
 use crate::command::Block;
@@ -32,6 +32,8 @@ pub enum WorkflowCommand {
     CreateDetailed(Box<NewWorkflow>, Vec<JobOptions>),
     /// Like `Add`, with the options of each job.
     AddDetailed(WorkflowId, Receipt, NewJobs, Vec<JobOptions>),
+    /// Needs feature level 10.
+    SendChildren(Box<NewChildren>),
 }
 
 impl WorkflowCommand {
@@ -40,6 +42,7 @@ impl WorkflowCommand {
             Self::Create(new) | Self::CreateDetailed(new, _) => new.id.slot(),
             Self::Add(id, ..) | Self::AddDetailed(id, ..) | Self::Cancel(id) => id.slot(),
             Self::CancelJob(id) => id.slot(),
+            Self::SendChildren(new) => new.receipt.position.lane.slot(),
         }
     }
 
@@ -49,6 +52,7 @@ impl WorkflowCommand {
             Self::Add(_, _, new) => (new, &mut []),
             Self::CreateDetailed(new, options) => (&mut new.jobs, options),
             Self::AddDetailed(_, _, new, options) => (new, options),
+            Self::SendChildren(new) => (&mut new.jobs, &mut new.options),
             Self::Cancel(_) | Self::CancelJob(_) => return Vec::new(),
         };
         let arguments = options.iter_mut().map(|job| &mut job.arguments);
@@ -178,6 +182,13 @@ pub enum WorkflowRefusal {
     WrongStep,
     TooManyJobs,
     TooManyQueues,
+    /// The receipt for children is not that of a job in a standard queue.
+    NoParent,
+    /// The key already has this other number of children.
+    CountChanged(u32),
+    TooDeep,
+    TooManyChildren,
+    TooManyKeys,
 }
 
 /// A job's part in a workflow.

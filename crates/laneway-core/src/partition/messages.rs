@@ -7,6 +7,7 @@
 //! record, and [`Engine::refresh`] follows every change of a lane. Indexes are a function of the rows alone.
 
 mod checkpoint;
+mod children;
 mod controls;
 mod dead_letter;
 mod edit;
@@ -119,6 +120,8 @@ struct Engine<'a> {
     may_park: Vec<LaneId>,
     /// Unique keys that [`Self::release_successors`] has yet to look at.
     freed_keys: Vec<(QueueId, u128)>,
+    /// Parents that [`Self::wake_parents`] has yet to look at.
+    may_wake: Vec<JobId>,
     /// How a job ends if its message is deleted now.
     job_end: JobEnd,
 }
@@ -189,6 +192,7 @@ impl PartitionMachine {
             effects: Vec::new(),
             may_park: Vec::new(),
             freed_keys: Vec::new(),
+            may_wake: Vec::new(),
             job_end: JobEnd::Cancelled,
         }
     }

@@ -130,7 +130,11 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         Operation::Control(ControlOp::Append(appends)) => {
             appends.iter().all(|it| owns(it.receipt.position.lane.slot()))
         }
-        Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id)) => owns(id.slot()),
+        Operation::Control(ControlOp::Wait(sleeps)) => sleeps
+            .iter()
+            .all(|(sleep, _)| owns(sleep.receipt.position.lane.slot())),
+        Operation::Control(ControlOp::WakeNamed(wake)) => owns(wake.id.slot()),
+        Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id) | ControlOp::ForgetLists(id)) => owns(id.slot()),
         Operation::Control(ControlOp::Cancel(position)) => owns(position.lane.slot()),
         Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers
             .iter()
@@ -148,6 +152,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::Control(
             receive_op!()
             | ControlOp::RestoreJobs(_)
+            | ControlOp::Debt(_)
             | ControlOp::Fence(_)
             | ControlOp::Expire
             | ControlOp::Supersede

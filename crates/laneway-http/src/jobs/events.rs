@@ -27,7 +27,7 @@ use crate::gateway::Gateway;
 use crate::gateway::reader::Reader;
 use crate::names::{only_value, quoted};
 use crate::queues::call::Call;
-use crate::{json, stamp};
+use crate::{json, stamp, waits};
 
 /// The charge for a busy connection covers a follower's state, and this much of its job's record and chunk.
 const USUAL_BYTES: u64 = 2 << 10;
@@ -172,6 +172,15 @@ fn shown(id: EventId, event: JobEvent) -> wire::JobEvent {
         JobEvent::Start(run) => {
             (shown.attempt, shown.at) = (Some(run.attempt), Some(stamp::millis(run.started)));
             JobEventKind::Start
+        }
+        JobEvent::Resume(run) => {
+            (shown.attempt, shown.at) = (Some(run.attempt), Some(stamp::millis(run.started)));
+            JobEventKind::Resume
+        }
+        JobEvent::Wait(due, open) => {
+            shown.at = Some(stamp::millis(due));
+            shown.waits = open.iter().map(waits::open_wait).collect();
+            JobEventKind::Wait
         }
         JobEvent::Output { value, is_repeated } => {
             (shown.value, shown.repeated) = (json::raw(&value), is_repeated);

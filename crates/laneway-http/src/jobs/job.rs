@@ -81,12 +81,12 @@ pub(super) async fn page(
 
 pub(crate) async fn wake(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::WakeRequest { signal, .. } = call.body()?;
+    let wire::WakeRequest { name, signal, .. } = call.body()?;
     let signal = signal.as_ref().map_or("null", |value| value.get());
     let job = read(&call, params::id(&call, NOT_FOUND)?, 0).await?.job;
     let woken = call
         .jobs()
-        .wake_job(&job, signal.as_bytes(), call.idempotency_key()?)
+        .wake_job(&job, name.as_deref(), signal.as_bytes(), call.idempotency_key()?)
         .await;
     // The signal is the user's data, so the event leaves it out.
     let note = AuditNote::Changed {
@@ -128,9 +128,8 @@ pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Respons
 /// The job for a response. Its values are the user's data, so reading one is audited.
 pub(super) fn disclose(call: &Call, mut status: JobStatus) -> wire::Job {
     // The arguments are the message's body, which a sender or worker may not read otherwise.
-    status
-        .arguments
-        .take_if(|_| call.caller().check(Permission::Peek).is_err());
+    let may_peek = call.caller().check(Permission::Peek).is_ok();
+    status.arguments.take_if(|_| !may_peek);
     let values = [&status.result, &status.progress, &status.arguments];
     if values.iter().any(|value| value.is_some()) || status.log.is_some() {
         record_job_read(
@@ -139,7 +138,10 @@ pub(super) fn disclose(call: &Call, mut status: JobStatus) -> wire::Job {
             status.job.reference(),
         );
     }
-    view::job(status)
+    let mut job = view::job(status);
+    // The parent's id would let a sender that knows only the child's wake or cancel it.
+    job.parent.take_if(|_| !may_peek);
+    job
 }
 
 async fn authorize(call: &Call, id: JobRef) -> Result<(), ApiError> {

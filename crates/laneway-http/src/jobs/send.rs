@@ -84,6 +84,7 @@ fn message(job: wire::SendJobRequest) -> Result<JobMessage, String> {
     (message.unique_key, message.on_duplicate) = (job.unique_key, job.on_duplicate);
     (message.priority, message.ttl, message.job_id) = (job.priority, job.ttl, job.job_id);
     (message.max_attempts, message.backoff) = (job.max_attempts, job.backoff);
+    (message.cost, message.max_wait) = (job.cost, job.max_wait);
     Ok(message)
 }
 

@@ -12,7 +12,7 @@ use laneway_node::messages::{JobLog, JobStatus};
 use laneway_wire::workflows as wire;
 
 use crate::job_state::job_state;
-use crate::{json, stamp};
+use crate::{json, stamp, waits};
 
 pub(super) const JOB_STATES: [JobState; 7] = {
     use JobState::{Cancelled, Failed, Ready, Running, Skipped, Succeeded, Waiting};
@@ -28,6 +28,13 @@ pub(super) fn job(status: JobStatus) -> wire::Job {
     let (view, mut job) = (status.job, wire::Job::default());
     job.id = view.reference().to_string();
     let record = view.record;
+    job.children = Some(record.children_sent()).filter(|sent| *sent > 0);
+    job.parent = record.parent().map(|parent| {
+        let mut shown = wire::JobParent::default();
+        (shown.id, shown.key) = (parent.reference().to_string(), parent.key.to_string());
+        shown.index = parent.index;
+        shown
+    });
     job.message_id = record.message.to_string();
     (job.queue, job.state) = (record.queue_name.into(), job_state(view.state));
     (job.attempts, job.last_error) = (record.attempts, record.error.map(Into::into));
@@ -70,7 +77,13 @@ fn add_details(job: &mut wire::Job, JobDetails { spec, attempts, .. }: JobDetail
         job.log.get_or_insert_default().incomplete = true;
     }
     job.group_id = spec.group.map(Into::into);
+    job.waits = spec.waits.iter().map(waits::open_wait).collect();
+    job.replayed_at = spec.replayed.map(stamp::millis);
     (job.max_attempts, job.arguments_truncated) = (spec.retry.attempts_max, spec.is_truncated);
+    (job.cost, job.charged) = (
+        Some(spec.cost.estimate).filter(|cost| *cost != 1),
+        spec.cost.charged,
+    );
     job.arguments = arguments.map(|bytes| {
         if let Ok(text) = std::str::from_utf8(bytes) {
             return text.to_owned();
@@ -118,6 +131,7 @@ fn attempt(
         stamp::millis(started),
         end.as_ref().map(|(at, _)| stamp::millis(*at)),
     );
+    shown.slept = matches!(end, Some((_, AttemptEnd::Slept)));
     (shown.outcome, shown.error) = match end.map(|(_, end)| end) {
         None => (wire::AttemptOutcome::Running, None),
         Some(AttemptEnd::Succeeded) => (wire::AttemptOutcome::Succeeded, None),
@@ -127,7 +141,7 @@ fn attempt(
         Some(AttemptEnd::LeaseExpired) => {
             (wire::AttemptOutcome::LeaseExpired, Some(LEASE_EXPIRED.to_owned()))
         }
-        Some(AttemptEnd::Interrupted | AttemptEnd::Released) => (wire::AttemptOutcome::Interrupted, None),
+        Some(AttemptEnd::Interrupted | AttemptEnd::Released | AttemptEnd::Slept) => (wire::AttemptOutcome::Interrupted, None),
     };
     shown
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_core::messages::jobs::{JobState, JobView};
+use laneway_core::messages::jobs::{JobId, JobState, JobView};
 use laneway_core::messages::workflows::{When, Workflow, WorkflowId, WorkflowState};
 use laneway_node::access::Denied;
 use laneway_node::inspect::{Kind, Scope};
@@ -208,13 +208,17 @@ pub(crate) async fn add_jobs(gateway: Gateway, request: Request) -> Result<Respo
     authorize(&call, id).await?;
     let (project, jobs) = (call.caller().project(), step_jobs(&call, body.jobs).await?);
     let added = Box::pin(call.jobs().add_jobs(project, id, &step, &body.receipt, jobs)).await?;
+    Ok(json::response(StatusCode::CREATED, &added_jobs(added)))
+}
+
+pub(super) fn added_jobs(added: Vec<(JobId, bool)>) -> wire::AddJobsResponse {
     let mut body = wire::AddJobsResponse::default();
     for (id, duplicate) in added {
         let mut job = wire::AddedJob::default();
         (job.id, job.duplicate) = (id.to_string(), duplicate);
         body.jobs.push(job);
     }
-    Ok(json::response(StatusCode::CREATED, &body))
+    body
 }
 
 fn too_many(_: usize) -> ApiError {
@@ -224,16 +228,18 @@ fn too_many(_: usize) -> ApiError {
 }
 
 /// The jobs as the node takes them, if the caller may use their queues.
-async fn step_jobs(call: &Call, given: Vec<wire::WorkflowJob>) -> Result<Vec<StepJob>, ApiError> {
+pub(super) async fn step_jobs(call: &Call, given: Vec<wire::WorkflowJob>) -> Result<Vec<StepJob>, ApiError> {
     let (trace_parent, mut jobs) = (call.trace_parent(), Vec::with_capacity(given.len()));
     for given in given {
         let queue = call.authorize(&given.queue, ErrorCode::QueueNotFound).await?;
         let mut message = JobMessage::default();
         (message.body, message.attributes) = (given.body, given.attributes);
         (message.priority, message.delay) = (given.priority, given.delay);
+        (message.keep, message.ttl) = (given.keep, given.ttl);
         let mut outgoing = new_message(message).map_err(ApiError::bad_request)?;
         outgoing.job.retry =
             job_retry(given.max_attempts, given.backoff, true).map_err(ApiError::bad_request)?;
+        outgoing.job.cost = given.cost;
         outgoing.message.trace_parent = trace_parent;
         outgoing.message.group_id = given.group_id;
         let key = given.key;

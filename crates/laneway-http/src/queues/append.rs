@@ -12,7 +12,7 @@ use super::call::Call;
 use super::settle::{echoes, results, text};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::json;
+use crate::{json, waits};
 
 pub(crate) async fn append(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let mut call = Call::read(gateway, request, &[]).await?;
@@ -29,6 +29,10 @@ pub(crate) async fn append(gateway: Gateway, request: Request) -> Result<Respons
 
 fn new_entries(item: wire::JobAppend) -> Result<NewEntries, ApiError> {
     let output = item.output.into_iter().map(|entry| match entry.value {
+        None if entry.reset && entry.repeat.is_empty() => Ok(Entry::RESET),
+        _ if entry.reset => Err(ApiError::bad_request(
+            "an entry with reset cannot have a value or repeat; nothing was done",
+        )),
         value if entry.repeat.is_empty() => Ok(Entry::Value(or_null(value))),
         None => Ok(Entry::Repeat(entry.repeat)),
         Some(_) => Err(ApiError::bad_request(
@@ -52,10 +56,16 @@ fn or_null(value: Option<Box<RawValue>>) -> Bytes {
 
 pub(crate) async fn memos(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::MemosRequest { receipt, cursor, .. } = call.body()?;
+    let wire::MemosRequest { receipt, cursor, waits, .. } = call.body()?;
     let queue = call.queue().await?;
-    let page = call.jobs().memos_of_delivery(&queue, &receipt, cursor.as_deref());
-    let (page, mut body) = (page.await?, wire::MemoPage::default());
+    let (cursor, mut body) = (cursor.as_deref(), wire::MemoPage::default());
+    if waits {
+        let page = call.jobs().outcomes_of_delivery(&queue, &receipt, cursor).await?;
+        body.outcomes = page.items.into_iter().map(waits::outcome).collect();
+        body.next_cursor = page.next_cursor;
+        return Ok(json::response(StatusCode::OK, &body));
+    }
+    let page = call.jobs().memos_of_delivery(&queue, &receipt, cursor).await?;
     for stored in page.items {
         let mut memo = wire::Memo::default();
         (memo.key, memo.value, memo.output) = (stored.key, json::raw(&stored.value), stored.output);

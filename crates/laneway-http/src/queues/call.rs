@@ -53,12 +53,16 @@ impl Call {
         self.gateway.bodies.reserve_peak(&mut self.body, peak).await
     }
 
-    /// For an append, which may have many short entries.
     pub(super) async fn reserve_for_append(&mut self) -> Result<(), ApiError> {
         let bytes = self.body.bytes.len();
         if bytes > APPEND_BYTES_MAX {
             return Err(ApiError::too_large_for("the body", bytes, APPEND_BYTES_MAX));
         }
+        self.reserve_for_entries().await
+    }
+
+    /// For a request whose items may have many short entries.
+    pub(super) async fn reserve_for_entries(&mut self) -> Result<(), ApiError> {
         let peak = peak::append(&self.body.bytes);
         self.gateway.bodies.reserve_peak(&mut self.body, peak).await
     }

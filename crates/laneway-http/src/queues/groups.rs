@@ -100,6 +100,7 @@ pub(crate) fn paused(call: &Call) -> Vec<wire::PausedGroup> {
             row.queue.clone_from(&queue.name);
             group.clone_into(&mut row.group_id);
             row.paused_until = shown_end(until);
+            row.pause_reason = pause_reason(&queue, group);
             rows.push(row);
         }
     }
@@ -116,8 +117,15 @@ fn settings(queue: &Queue, group: &str) -> wire::GroupSettings {
     group.clone_into(&mut shown.group_id);
     shown.paused = pause.is_some();
     shown.paused_until = pause.and_then(shown_end);
+    shown.pause_reason = pause_reason(queue, group);
     shown.limit = queue.group_limit(group).map(controls::limit_to_wire);
     shown
+}
+
+fn pause_reason(queue: &Queue, group: &str) -> Option<wire::PauseReason> {
+    queue
+        .is_group_paused_by_retry(group)
+        .then_some(wire::PauseReason::Retry)
 }
 
 fn shown_end(until: WallTime) -> Option<String> {

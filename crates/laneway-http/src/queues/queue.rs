@@ -228,6 +228,8 @@ fn to_wire(queue: &Queue, counts: Option<QueueCounts>, jobs: Option<ControlCount
         DedupScope::Queue => wire::DedupScope::Queue,
     };
     info.paused = settings.paused;
+    info.paused_until = settings.retry_pause().map(stamp::millis);
+    info.pause_reason = settings.retry_pause().map(|_| wire::PauseReason::Retry);
     info.redrive = settings.dead_letter_policy().map(|policy| wire::RedrivePolicy {
         dead_letter_queue: policy.queue.to_string(),
         max_receive_count: policy.receives_max,

@@ -151,6 +151,7 @@ fn hints(call: &Call, queue: &Queue, received: &[Delivered]) -> wire::WorkerHint
     hints.takes_reasons = true;
     hints.can_watch = true;
     hints.keeps_output = true;
+    hints.takes_costs = call.messages().takes_costs();
     hints
 }
 

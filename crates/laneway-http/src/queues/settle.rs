@@ -6,8 +6,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::messages::jobs::UNKNOWN_JOB;
 use laneway_core::messages::settlement::NackReason;
+use laneway_node::FeatureLevel;
 use laneway_node::dead_letters::failure_details;
-use laneway_node::messages::{Error, ErrorCode, Extras, QueueRef, SettleAction, SettleError, SettleRequest};
+use laneway_node::messages::{Error, ErrorCode, Extras, JobSleep, QueueRef, SLEEP_SECONDS_MAX, SettleAction, SettleError, SettleRequest};
 use laneway_wire::queues as wire;
 use serde_json::value::RawValue;
 
@@ -15,7 +16,7 @@ use super::call::Call;
 use super::log::with_log;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::json;
+use crate::{json, waits};
 
 /// Receipts are echoed in the response. A real one is much shorter than this.
 const ECHO_BYTES_MAX: usize = 1024;
@@ -44,6 +45,7 @@ pub(crate) async fn ack(gateway: Gateway, request: Request) -> Result<Response, 
 pub(super) fn acked(ack: wire::JobAck) -> (String, Extras) {
     let mut extras = with_log(&ack.receipt, ack.log);
     extras.value = ack.result.map(text);
+    extras.charge = ack.charge;
     (ack.receipt, extras)
 }
 
@@ -53,6 +55,8 @@ pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Respon
     let queue = call.queue().await?;
     let items = receipts.into_iter().map(|release| {
         let mut extras = with_log(&release.receipt, release.log);
+        extras.charge = release.charge;
+        extras.pause_seconds = release.pause.then(|| release.delay.unwrap_or(0));
         extras.reason = match release.delay {
             _ if release.interrupted => Some(NackReason::Interrupted),
             Some(1..) => Some(NackReason::Release),
@@ -70,13 +74,25 @@ pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Respon
 }
 
 pub(crate) async fn sleep(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(gateway, request, &[]).await?;
+    let mut call = Call::read(gateway, request, &[]).await?;
+    call.reserve_for_entries().await?;
     let wire::SleepRequest { receipts, .. } = call.body()?;
+    if receipts.iter().any(|item| !item.waits.is_empty()) {
+        let level = FeatureLevel::RELEASE_0_10;
+        call.gateway.node.require_level(level, "a named wait").await?;
+    }
     let queue = call.queue().await?;
     let echoes = echoes(receipts.iter().map(|item| &item.receipt));
     let items = receipts.into_iter().map(|item| {
-        let log = with_log(&item.receipt, item.log);
-        ((item.receipt, item.delay), log)
+        let mut log = with_log(&item.receipt, item.log);
+        log.charge = item.charge;
+        let is_open_ended = !item.waits.is_empty() && matches!(item.delay, 0 | u32::MAX);
+        let sleep = JobSleep {
+            receipt: item.receipt,
+            seconds: if is_open_ended { SLEEP_SECONDS_MAX } else { item.delay },
+            waits: item.waits.into_iter().map(waits::new_wait).collect(),
+        };
+        (sleep, log)
     });
     let (sleeps, logs): (Vec<_>, _) = items.unzip();
     let outcomes = call.messages().sleep_jobs(&queue, &sleeps, logs).await?;
@@ -90,6 +106,8 @@ pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response,
     let queue = call.queue().await?;
     let items = receipts.into_iter().map(|nack| {
         let mut extras = with_log(&nack.receipt, nack.log);
+        extras.charge = nack.charge;
+        extras.pause_seconds = nack.pause.then(|| nack.delay.unwrap_or(0));
         extras.details = failure_details(nack.error_class.as_deref(), nack.stack.as_deref()).map(Box::new);
         extras.reason = nack_reason(nack.reason, nack.error.as_deref());
         let (delay_seconds, error) = (nack.delay, nack.error);
@@ -119,6 +137,7 @@ pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Re
     let items = receipts.into_iter().map(|item| {
         let mut extras = with_log(&item.receipt, item.log);
         extras.details = failure_details(item.error_class.as_deref(), item.stack.as_deref()).map(Box::new);
+        extras.charge = item.charge;
         ((item.receipt, item.error), extras)
     });
     let (errors, extras): (Vec<_>, Vec<_>) = items.unzip();

@@ -1,6 +1,6 @@
 //! The errors of requests for records. Peers do not know their codes, so only gateways make them.
 
-use laneway_core::messages::jobs::JobRecord;
+use laneway_core::messages::jobs::{CHILD_DEPTH_MAX, CHILDREN_MAX, JobRecord, KEYS_MAX};
 use laneway_core::messages::workflows::{WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX, WorkflowRefusal};
 
 use crate::api::{ErrorClass, RequestError};
@@ -23,6 +23,16 @@ pub(crate) fn job_not_found() -> RequestError {
 pub(super) fn job_ended(state: &str) -> RequestError {
     let message = format!("the job has ended, so it cannot be woken; its state is {state}");
     error(ErrorClass::Conflict, "job_ended", message)
+}
+
+pub(super) fn already_woken() -> RequestError {
+    let message = "the job has a value for this name already, so this wake has changed nothing";
+    error(ErrorClass::Conflict, "already_woken", message)
+}
+
+pub(super) fn wait_timed_out() -> RequestError {
+    let message = "the job's wait for this name has timed out, so this wake has changed nothing";
+    error(ErrorClass::Conflict, "wait_timed_out", message)
 }
 
 pub(crate) fn workflow_not_found() -> RequestError {
@@ -48,6 +58,10 @@ pub(super) fn undeletable(record: &JobRecord) -> Option<RequestError> {
             "a job of a workflow is deleted only with its workflow",
         ),
         (None, None) => ("job_not_ended", "the job has not ended; cancel it first"),
+        (None, Some(_)) if record.holder().is_some() => (
+            "conflict",
+            "the job's parent may still read its result; cancel the parent first",
+        ),
         (None, Some(_)) => return None,
     };
     Some(error(ErrorClass::Conflict, code, message))
@@ -88,6 +102,17 @@ pub(crate) fn refused(refusal: WorkflowRefusal) -> RequestError {
         WorkflowRefusal::TooManyJobs => {
             Error::invalid(format!("a workflow can have at most {WORKFLOW_JOBS_MAX} jobs"))
         }
+        WorkflowRefusal::NoParent => Error::invalid(
+            "only a job of a standard queue can have children; from a FIFO queue, send such a job or start a workflow",
+        ),
+        WorkflowRefusal::CountChanged(count) => Error::invalid(format!(
+            "an earlier run sent {count} children with this key; make their number the same in every run, such as with a memo"
+        )),
+        WorkflowRefusal::TooDeep => Error::invalid(format!("children can be nested at most {CHILD_DEPTH_MAX} deep")),
+        WorkflowRefusal::TooManyChildren => Error::invalid(format!("a job can have at most {CHILDREN_MAX} children")),
+        WorkflowRefusal::TooManyKeys => Error::invalid(format!(
+            "a job can have at most {KEYS_MAX} keys of memos, waits and children"
+        )),
         WorkflowRefusal::TooManyQueues => {
             Error::invalid(format!("a workflow can use at most {WORKFLOW_QUEUES_MAX} queues"))
         }

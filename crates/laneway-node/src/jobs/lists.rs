@@ -21,6 +21,7 @@ pub type Span = [u32; 2];
 pub enum Entry {
     Value(Bytes),
     /// Earlier values of the output. The spans cover no other `Repeat`, or it is skipped.
+    /// Without spans it is [`Entry::RESET`], which a node of release 0.9 skips.
     Repeat(Vec<Span>),
     Memo {
         key: String,
@@ -28,6 +29,11 @@ pub enum Entry {
         /// What its call has emitted.
         output: Vec<Span>,
     },
+}
+
+impl Entry {
+    /// Takes back all output of its run.
+    pub const RESET: Self = Self::Repeat(Vec::new());
 }
 
 /// An encoded and perhaps encrypted [`Entry`], with the time and the run that stored it.

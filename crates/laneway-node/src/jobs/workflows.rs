@@ -6,7 +6,7 @@ mod delete;
 pub(crate) mod list;
 mod packed;
 pub(crate) mod read;
-mod tenant;
+pub(crate) mod tenant;
 
 pub use self::create::{StepJob, StepRequest, WorkflowRequest};
 pub use self::read::WorkflowStatus;

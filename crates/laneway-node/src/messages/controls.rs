@@ -1,5 +1,6 @@
 //! Job controls: priorities, unique keys, later delivery, and limits on rate and concurrency.
 
+pub(crate) mod charges;
 pub(crate) mod deliver_at;
 pub(crate) mod dispatch;
 pub(crate) mod exceptions;

@@ -150,7 +150,7 @@ impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
         let code = match rejection {
             Rejection::QueueGone => ErrorCode::QueueNotFound,
-            Rejection::Outdated | Rejection::KeyPending => ErrorCode::NoLeader,
+            Rejection::Outdated | Rejection::KeyPending | Rejection::NeedsTokens(_) => ErrorCode::NoLeader,
             Rejection::LanesFull
             | Rejection::TrackedFull
             | Rejection::ControlsFull

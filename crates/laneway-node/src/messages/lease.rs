@@ -1,13 +1,14 @@
 //! The leader's side of a receive.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::messages::controls::{ControlOp, Grant};
 use laneway_core::messages::jobs::Recipient;
 use laneway_core::messages::{
-    MessageCommand, MessageReply, Operation, Receive, ReceivePlan, Received, Settle,
+    Flag, MessageCommand, MessageReply, Operation, Queue, Receive, ReceivePlan, Received, Rejection, Settle,
 };
 use laneway_replica::Replicas;
 use laneway_replica::ready::Consumer;
@@ -44,6 +45,26 @@ pub(crate) struct LeaseRequest {
     pub(crate) worker: Recipient,
 }
 
+/// What a lease took, for the queue's dispatcher.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tally {
+    /// How many messages were put in flight.
+    pub(crate) messages: u32,
+    /// What they cost the queue's rate beyond one token each.
+    pub(crate) further_tokens: u32,
+    /// The cost of the next job, if the grant did not cover it and so leased nothing. Otherwise 0.
+    pub(crate) need: u32,
+}
+
+impl Tally {
+    pub(crate) fn of(messages: u32) -> Self {
+        Self {
+            messages,
+            ..Self::default()
+        }
+    }
+}
+
 impl LeaseRequest {
     /// Asks the partition's leader once, without waiting for an election.
     pub(super) async fn send(
@@ -59,20 +80,20 @@ impl LeaseRequest {
 
 impl AtLeader for LeaseRequest {
     const WRITES: bool = true;
-    /// How many messages were put in flight, and those of them that were read, or `None` if nothing was
+    /// What was put in flight, and the messages that were read, or `None` if nothing was
     /// leased. Errors after the commit are inside, so that the router does not retry them.
-    type Answer = (u32, Result<Option<Vec<Delivered>>, Error>);
+    type Answer = (Tally, Result<Option<Vec<Delivered>>, Error>);
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self { lease, grant, worker } = self;
         let leader = Leader::for_read(replicas, group, lease.queue, lease.version).await?;
         if leader.is_new(lease.queue) {
-            return Ok((0, Ok(None)));
+            return Ok((Tally::default(), Ok(None)));
         }
         if let Some(key) = lease.replay_key.filter(|_| lease.renews)
             && !Box::pin(lease.renew(&leader, key)).await?
         {
-            return Ok((0, Ok(None)));
+            return Ok((Tally::default(), Ok(None)));
         }
         let command = MessageCommand::Queue {
             queue: lease.queue,
@@ -81,18 +102,53 @@ impl AtLeader for LeaseRequest {
         };
         Ok(match leader.propose(command, Bytes::new()).await? {
             MessageReply::Received(received) => {
-                let leased = u32::try_from(received.messages.len()).expect("at most one batch");
+                let mut leased =
+                    Tally::of(u32::try_from(received.messages.len()).expect("at most one batch"));
+                if grant.is_some_and(|grant| grant.token.is_some())
+                    && let Some(tokens) = Box::pin(lease.price(&leader, &received)).await
+                {
+                    leased.further_tokens = tokens.saturating_sub(leased.messages);
+                }
                 (
                     leased,
                     lease.complete(&leader, &received).await.map_err(Error::from),
                 )
             }
-            other => (0, Err(Error::of_reply(&other))),
+            MessageReply::Rejected(Rejection::NeedsTokens(need)) => (
+                Tally {
+                    need,
+                    ..Tally::default()
+                },
+                Ok(None),
+            ),
+            other => (Tally::default(), Err(Error::of_reply(&other))),
         })
     }
 }
 
 impl Lease {
+    /// The tokens that the messages took from the queue's rate. `None` unless that counts costs.
+    async fn price(&self, leader: &Leader<'_>, received: &Received) -> Option<u32> {
+        let id = self.queue;
+        // This node's catalog may be behind the partition, and then cannot tell.
+        let is_plain = |queue: &Arc<Queue>| queue.version >= self.version && !queue.has(Flag::Costs);
+        if leader
+            .replicas
+            .catalog
+            .machine()
+            .messages()
+            .queue(id)
+            .is_some_and(is_plain)
+        {
+            return None;
+        }
+        let leased = received.messages.clone();
+        let price = leader
+            .query(move |tables, _| Some(tables.price_of(id, tables.queue(id)?.limit().rate?, &leased)));
+        // If the partition has just closed, the dispatcher assumes the worst.
+        price.await.unwrap_or(Some(u32::MAX))
+    }
+
     async fn complete(
         &self,
         leader: &Leader<'_>,

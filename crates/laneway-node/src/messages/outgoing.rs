@@ -62,6 +62,9 @@ pub struct Controls {
     pub once: Option<Once>,
     /// Attributes of the broker's own, which may have the reserved prefix and do not count towards the limit.
     pub reserved: Vec<Attribute>,
+    /// With a unique key that replaces: how long replacements may postpone the first message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_seconds_max: Option<u32>,
     /// Stores the message as a dead letter of another queue.
     /// If its `at` is 0, the append time is used as the failure time, which keeps each lane in failure order.
     #[serde(skip)]
@@ -80,6 +83,8 @@ pub struct JobRequest {
     /// A UUID, which is the job's id and makes a repeat a duplicate.
     pub chosen_id: Option<u128>,
     pub retry: JobRetry,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u32>,
 }
 
 impl JobRequest {

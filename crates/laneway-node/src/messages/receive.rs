@@ -89,7 +89,14 @@ impl Messages {
                     Receiver::start(self, queue, request, mode, acked)
                 }))
             };
-            let (results, mut receiver) = join(self.settle(queue, acks, None), receive()).await;
+            let has_charge = acks.extras.iter().any(|it| it.charge.is_some());
+            let settle = self.settle(queue, acks, None);
+            // A charge decides what the rates still allow.
+            let (results, mut receiver) = if has_charge {
+                (Ok(settle.await?), receive().await)
+            } else {
+                join(settle, receive()).await
+            };
             let results = results?;
             if let Ok(first) = &receiver
                 && !first.has_result()

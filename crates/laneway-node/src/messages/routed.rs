@@ -17,7 +17,7 @@ use super::controls::deliver_at;
 use super::header::Header;
 use super::idempotency::hash128;
 use super::leader::Apply;
-use super::outgoing::{Controls, Outgoing, Unique};
+use super::outgoing::{Controls, Outgoing};
 use super::payloads::write_block;
 use super::placement::{Keys, Placement, place};
 use super::records::request::Described;
@@ -94,7 +94,7 @@ impl<'a> Routed<'a> {
             controls: ControlItem {
                 seed: id_seed,
                 due,
-                unique: controls.unique.as_ref().map(on_duplicate),
+                unique: on_duplicate(controls),
                 ttl_ms: controls.ttl_ms,
                 once: controls.once,
             },
@@ -227,12 +227,12 @@ fn delay_override(queue: &Queue, outgoing: &Outgoing, is_scheduled: bool) -> Opt
     }
 }
 
-fn on_duplicate(unique: &Unique) -> OnDuplicate {
-    if unique.replaces {
-        OnDuplicate::Replace
-    } else {
-        OnDuplicate::Ignore
-    }
+fn on_duplicate(controls: &Controls) -> Option<OnDuplicate> {
+    Some(match controls.wait_seconds_max {
+        _ if !controls.unique.as_ref()?.replaces => OnDuplicate::Ignore,
+        Some(seconds) => OnDuplicate::ReplaceWithin(seconds),
+        None => OnDuplicate::Replace,
+    })
 }
 
 /// The sender's dedup id, or the body's hash if the queue deduplicates by content.

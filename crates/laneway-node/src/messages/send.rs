@@ -133,9 +133,17 @@ impl Messages {
     /// Checks the controls, and returns the queue's settings, read again if they may be stale.
     pub(super) async fn queue_for_send(
         &self,
-        queue: Arc<Queue>,
+        mut queue: Arc<Queue>,
         batch: &[Outgoing],
     ) -> Result<Arc<Queue>, Error> {
+        // These checks depend on the rates and the feature level, which may have been raised just now.
+        let may_be_stale = |it: &Outgoing| {
+            (it.job.cost.is_some() || it.controls.wait_seconds_max.is_some())
+                && self.check_controls(&queue, it).is_err()
+        };
+        if batch.iter().any(may_be_stale) {
+            queue = self.queue(&QueueRef::from(&*queue)).await?;
+        }
         for (index, outgoing) in batch.iter().enumerate() {
             self.check_controls(&queue, outgoing)
                 .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;

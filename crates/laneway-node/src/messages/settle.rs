@@ -72,9 +72,9 @@ impl Messages {
             idempotency(key, ("settle", queue.id), request)?
         };
         let Parsed {
-            valid,
+            mut valid,
             only_logs,
-            all,
+            mut all,
         } = parse(request, extras);
         let settling = &Settling {
             queue: &queue,
@@ -84,8 +84,15 @@ impl Messages {
         };
         let settle =
             |route, part: Vec<Indexed>| async move { self.settle_part(settling, route, &part).await };
+        let refunds = self.apply_charges(&queue, &mut valid, extras, &mut all).await?;
         let results = self.apply_to_receipts(&valid, all, settle).await?;
+        self.refund(&queue, refunds, &results).await;
         if !only_logs.is_empty() {
+            // The outcome that follows this failure brings the charge again.
+            let extras = &Vec::from_iter(extras.iter().map(|it| Extras {
+                charge: None,
+                ..it.clone()
+            }));
             let store = |route, part: Vec<Indexed>| async move {
                 self.store_logs(settling.queue, extras, route, &part).await
             };

@@ -79,6 +79,15 @@ pub(super) fn queue_key(field: &str, key: Option<&QueueKey>) -> Result<(), Error
     }
 }
 
+/// The key of a memo or a wait.
+pub(crate) fn memo_key(what: &str, key: &str) -> Result<(), Error> {
+    const KEY_BYTES_MAX: usize = 256;
+    if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
+        return Err(Error::invalid(format!("{what} must have 1 to {KEY_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
 pub(crate) fn batch(field: &str, count: usize) -> Result<(), Error> {
     if count == 0 || count > BATCH_MESSAGES_MAX as usize {
         return Err(Error::invalid(format!(

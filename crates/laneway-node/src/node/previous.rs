@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::messages::Position;
+use laneway_core::messages::{MessageReply, Position, Receipt};
 use laneway_core::messages::controls::Grant;
 use laneway_core::messages::jobs::{JobFilter, JobId, Listed, Recipient};
 use laneway_replica::Replicas;
@@ -24,9 +24,10 @@ use crate::jobs::list::{ListJobs, Scan};
 use crate::jobs::read::ReadJob;
 use crate::messages::controls::dispatch::{Dispatch, Outcome};
 use crate::messages::leader::Leader;
-use crate::messages::lease::{Lease, LeaseRequest};
+use crate::messages::lease::{Lease, LeaseRequest, Tally};
 use crate::messages::records::context::Delivered;
 use crate::messages::records::read::FullJob;
+use crate::messages::records::sleep::SleepJobs;
 use crate::messages::{Attribute, Error, Messages, ReceivedMessage};
 use crate::routing::call::Downgraded;
 use crate::routing::{AtLeader, Target};
@@ -108,6 +109,13 @@ replaced_by! {
         => Self { project, id, with_large_result: true }, Option<FullJob> = identity;
 }
 
+replaced_by! {
+    SleepJobs, Replicas;
+    PlainSleeps { queue: QueueId, sleeps: Vec<(Receipt, u32)>, bytes_max: u64 }
+        => Self { queue, sleeps: sleeps.into_iter().map(|it| (it.0, it.1, Vec::new())).collect(), bytes_max },
+        MessageReply = identity;
+}
+
 /// Reads the place of a job's frame, its attempt and the frame. This release does not send it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct ReadLog(QueueId, Position);
@@ -169,8 +177,8 @@ fn listing(
     }
 }
 
-fn counted((count, batch): <LeaseRequest as AtLeader>::Answer) -> Counted {
-    (count, batch.map(attach_jobs))
+fn counted((tally, batch): <LeaseRequest as AtLeader>::Answer) -> Counted {
+    (tally.messages, batch.map(attach_jobs))
 }
 
 fn dispatched(answer: <Dispatch as AtLeader<Messages>>::Answer) -> Dispatched {
@@ -180,8 +188,8 @@ fn dispatched(answer: <Dispatch as AtLeader<Messages>>::Answer) -> Dispatched {
 pub(super) fn lease(LeaseRequest { lease, grant, worker }: LeaseRequest, to: Target) -> Downgraded {
     Downgraded::new(to, LeaseFor { lease, grant, worker }, |(count, batch)| {
         let answer: <LeaseRequest as AtLeader>::Answer = match batch {
-            Ok(batch) => (count, Ok(detach_jobs(batch)?)),
-            Err(error) => (count, Err(error)),
+            Ok(batch) => (Tally::of(count), Ok(detach_jobs(batch)?)),
+            Err(error) => (Tally::of(count), Err(error)),
         };
         Ok(answer)
     })
@@ -261,6 +269,16 @@ pub(super) fn read_job(request: ReadJob, to: Target) -> Downgraded {
     } else {
         Downgraded::new(to, ReadFullJob { project, id }, Ok)
     }
+}
+
+/// Below feature level 10, no sleep has waits.
+pub(super) fn sleep_jobs(request: SleepJobs, to: Target) -> Downgraded {
+    let plain = PlainSleeps {
+        queue: request.queue,
+        sleeps: request.sleeps.into_iter().map(|it| (it.0, it.1)).collect(),
+        bytes_max: request.bytes_max,
+    };
+    Downgraded::new(to, plain, Ok)
 }
 
 /// The name of the attribute that holds a job. A stored header has the same name, but no type.

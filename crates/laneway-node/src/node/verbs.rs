@@ -215,10 +215,16 @@ verbs! {
         168: jobs::packs::count::CountJobs => replicas,
         177, level 10: jobs::select::bodies::ReadBodies => replicas,
         189: messages::records::running::ReadRunning => replicas,
+        88, level 10: jobs::children::send::ReadTenant => replicas,
+        96, level 10: jobs::children::results::ReadResults => replicas,
+        98, level 10: jobs::children::list::ReadChildren => replicas,
+        157, level 10: messages::controls::charges::ReadDeliveries => replicas,
+        158, level 10: messages::controls::dispatch::CorrectRate => messages,
         116: jobs::lists::append::AppendEntries => replicas,
         117: jobs::lists::read::ReadList => replicas,
         118, level 10: jobs::lists::packed::ForgetPackedMemos => replicas,
-        198: messages::records::sleep::SleepJobs => replicas,
+        58, level 10 or sleep_jobs: messages::records::sleep::SleepJobs => replicas,
+        59, level 10: jobs::outcomes::ReadOutcomes => replicas,
         199: jobs::find::FindUnique => replicas,
         178, level 10: messages::records::repeats::FindAllChosen => replicas,
         179, level 10 or lease: messages::lease::LeaseRequest => replicas,
@@ -286,6 +292,7 @@ verbs! {
         39: previous::ReadFullJob => replicas,
         197: previous::ReadLargeJob => replicas,
         188: previous::ReadLog => replicas,
+        198: previous::PlainSleeps => replicas,
         7: dead_letters::listing::Newest => replicas,
         113: dead_letters::step::CountV1 => dead_letters,
         114: dead_letters::step::StepV1 => dead_letters,
@@ -364,6 +371,7 @@ impl GroupVerb for routing::catalog::AwaitCatalog {}
 impl GroupVerb for routing::memory::ReplicaExcess {}
 
 // These use only the memory of the leader's node.
+impl GroupVerb for messages::controls::dispatch::CorrectRate {}
 impl GroupVerb for messages::controls::dispatch::Dispatch {}
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive::coordinator::WaitingFor {}

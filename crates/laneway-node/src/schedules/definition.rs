@@ -35,6 +35,9 @@ pub struct Definition {
     /// Makes each run a job, with its `keep` in seconds. It is stored after the rest.
     #[serde(skip)]
     pub job: Option<(u32, JobRetry)>,
+    /// The cost of those jobs. It is stored after `job`, and needs feature level 10.
+    #[serde(skip)]
+    pub cost: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,15 +106,22 @@ impl Stored {
             stored.definition.job = Some(job);
             Ok::<_, codec::DecodeError>(stored)
         };
+        let with_cost = |_| {
+            let (mut stored, job, cost): (Self, _, _) = codec::decode(&entry.value)?;
+            (stored.definition.job, stored.definition.cost) = (Some(job), Some(cost));
+            Ok::<_, codec::DecodeError>(stored)
+        };
         codec::decode(&entry.value)
             .or_else(with_job)
+            .or_else(with_cost)
             .map_err(|error| unreadable(&error))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        match self.definition.job {
-            Some(job) => codec::encode(&(self, job)),
-            None => codec::encode(self),
+        match (self.definition.job, self.definition.cost) {
+            (Some(job), Some(cost)) => codec::encode(&(self, job, cost)),
+            (Some(job), None) => codec::encode(&(self, job)),
+            (None, _) => codec::encode(self),
         }
     }
 

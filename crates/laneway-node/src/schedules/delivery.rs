@@ -120,6 +120,7 @@ impl Run<'_> {
         let mut outgoing = Outgoing::from((message, controls));
         if let Some((keep_seconds, retry)) = definition.job {
             (outgoing.keep_seconds, outgoing.job.retry) = (Some(keep_seconds), retry);
+            outgoing.job.cost = definition.cost;
         }
         outgoing
     }

@@ -22,6 +22,7 @@ fn definition(times: Times) -> Definition {
         missed: Missed::All,
         paused: false,
         job: None,
+        cost: None,
     }
 }
 

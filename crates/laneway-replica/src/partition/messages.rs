@@ -236,6 +236,13 @@ fn listed_bytes(command: &MessageCommand) -> usize {
             ..
         } => ITEM_BYTES * sleeps.len(),
         MessageCommand::Queue {
+            operation: Operation::Control(ControlOp::Wait(sleeps)),
+            ..
+        } => {
+            let waits = sleeps.iter().flat_map(|(_, waits)| waits);
+            ITEM_BYTES * sleeps.len() + waits.map(|wait| ITEM_BYTES + wait.key.len()).sum::<usize>()
+        }
+        MessageCommand::Queue {
             operation: Operation::Control(ControlOp::StoreLogs(logs)),
             ..
         } => ITEM_BYTES * logs.len(),

@@ -146,7 +146,7 @@ impl Running {
             Command::DeleteQueue(delete) => self.touch_queue(delete.queue),
             Command::Messages(MessageCommand::Queue {
                 queue,
-                operation: Operation::Control(ControlOp::Fence(_)),
+                operation: Operation::Control(ControlOp::Fence(_) | ControlOp::Debt(_)),
                 ..
             }) => self.touch_ready(messages_key(*queue)),
             _ => {}

@@ -5,6 +5,7 @@ use laneway_core::command::{Ack, AckStatus, Command};
 use laneway_core::ids::QueueId;
 use laneway_core::memory::{Growth, Owner};
 use laneway_core::messages::controls::ControlOp;
+use laneway_core::messages::jobs::NamedWake;
 use laneway_core::messages::workflows::WorkflowCommand;
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::state::{Action, Key, Kind};
@@ -63,7 +64,7 @@ impl Running {
     /// A job that has never slept may wait behind a backlog, so its wake would not let anything end.
     fn wakes_sleeper(&self, ask: &Ask) -> bool {
         if let Ask::Command(Command::Messages(MessageCommand::Queue { operation, .. }), _) = ask
-            && let Operation::Control(ControlOp::Wake(id, _)) = operation
+            && let Operation::Control(ControlOp::Wake(id, _) | ControlOp::WakeNamed(NamedWake { id, .. })) = operation
         {
             // The wake of a job that has ended and is packed adds no record.
             let job = self.machine.messages().stored_job(*id);
@@ -95,6 +96,7 @@ impl Running {
                 let new = match command {
                     WorkflowCommand::Create(new) | WorkflowCommand::CreateDetailed(new, _) => &new.jobs,
                     WorkflowCommand::Add(_, _, new) | WorkflowCommand::AddDetailed(_, _, new, _) => new,
+                    WorkflowCommand::SendChildren(new) => &new.jobs,
                     WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_) => return None,
                 };
                 new.jobs.iter().map(|job| job.queue).collect()

@@ -5,6 +5,8 @@
 //! that they are allowed, and computes everything else. Capacity limits other than the in-flight limit are
 //! not modelled.
 
+mod children;
+mod costs;
 mod delivery;
 mod details;
 mod jobs;
@@ -19,6 +21,7 @@ mod records;
 mod sleep;
 mod starts;
 mod transactions;
+mod waits;
 mod workflows;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -60,8 +63,8 @@ struct MessageModel {
     sleeps: Vec<(QueueId, Receipt, LeaseTime)>,
     replies: BTreeMap<u128, (LeaseTime, MessageReply)>,
     job_queues: BTreeMap<QueueId, ControlState>,
-    /// When the token bucket of each key is full again.
-    buckets: BTreeMap<(QueueId, Slot, String), LeaseTime>,
+    /// When the token bucket of each key is full again, and until when it saves up for a costly job.
+    buckets: BTreeMap<(QueueId, Slot, String), (LeaseTime, LeaseTime)>,
     /// The last sequence number of each source.
     sources: BTreeMap<(QueueId, Slot, u128), u64>,
     prepared: BTreeMap<BundleId, Prepared>,
@@ -91,6 +94,10 @@ struct Choices {
     /// The lanes of a receive that takes only retries. It may be short, and ignores priorities.
     retry_lanes: Option<Vec<laneway_core::ids::LaneId>>,
     is_fair: bool,
+    /// The keys with a costly job that are blocked after a receive, and until when.
+    saving: Vec<(LaneName, LeaseTime)>,
+    /// The cost at which a receive stopped before its first message.
+    need: Option<u32>,
     /// Where the arguments of the jobs that get a log were before the command.
     arguments: BTreeMap<JobId, Offset>,
 }
@@ -223,6 +230,7 @@ impl MessageModel {
         if !queue.parks() {
             self.resume_all(&queue);
         }
+        self.cut_debt(&queue);
         let old = self.queues.get(&queue.queue_id()).unwrap_or(&queue);
         self.buckets.retain(|(id, _, key), _| {
             *id != queue.queue_id() || jobs::limit_of(old, key).rate == jobs::limit_of(&queue, key).rate

@@ -140,7 +140,11 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             Operation::Control(ControlOp::Append(appends)) => {
                 appends.iter().map(|it| of_receipt(&it.receipt)).collect()
             }
-            Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id)) => vec![id.slot()],
+            Operation::Control(ControlOp::Wait(sleeps)) => {
+                sleeps.iter().map(|(it, _)| of_receipt(&it.receipt)).collect()
+            }
+            Operation::Control(ControlOp::WakeNamed(wake)) => vec![wake.id.slot()],
+            Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id) | ControlOp::ForgetLists(id)) => vec![id.slot()],
             Operation::Control(ControlOp::ReplayEdited(edit)) => vec![edit.position().lane.slot()],
             Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),

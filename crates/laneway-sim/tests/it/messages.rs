@@ -1,5 +1,7 @@
 //! Random message-queue commands against the engine and the model, with restores from checkpoints.
 
+mod children;
+mod costs;
 mod generator;
 mod jobs;
 mod kept_jobs;
@@ -8,6 +10,7 @@ mod parts;
 mod record_packs;
 mod sleep;
 mod transactions;
+mod waits;
 mod workflows;
 
 use std::collections::BTreeSet;
@@ -33,9 +36,12 @@ enum Scope {
     Jobs,
     Transactions,
     Workflows,
+    Costs,
     Sleeps,
     Lists,
     KeptJobs,
+    Waits,
+    Children,
 }
 
 impl Scope {
@@ -103,8 +109,12 @@ fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), 
             seen.extend(cases.map_err(|why| format!("seed {seed}, record packs at step {step}: {why}"))?);
         }
         let extra = match scope {
+            Scope::Costs => Some(generator.draw_with_costs()),
             Scope::Sleeps => generator.draw_sleep(),
             Scope::Lists => generator.draw_lists(),
+            Scope::Children if step > 0 => generator.draw_children(),
+            Scope::Waits | Scope::Children if step == 0 => Some(MessageCommand::KeepJobs),
+            Scope::Waits => generator.draw_wait().or_else(|| generator.draw_edited_replay()),
             // Most runs have old dead letters by then.
             Scope::KeptJobs if u64::from(step) == seed % 4 * 60 => Some(MessageCommand::KeepJobs),
             Scope::KeptJobs => generator.draw_edited_replay().or_else(|| generator.draw_lists()),
@@ -232,6 +242,50 @@ fn workflows_match_the_model() {
 }
 
 #[test]
+fn costs_match_the_model() {
+    run(
+        Scope::Costs,
+        &["NeedsTokens(2)", "NeedsTokens(9)", "job Succeeded"],
+    );
+}
+
+#[test]
+fn named_waits_match_the_model() {
+    let wanted = [
+        "wake Ok(())",
+        "wake Err(Gone)",
+        "wake Err(AlreadyWoken)",
+        "wake Err(TimedOut)",
+        "wake Err(Unsupported)",
+        "job dormant with a deadline",
+        "job dormant with a value",
+        "job woken by name",
+        "job with a kept value",
+        "job with a timeout",
+    ];
+    run(Scope::Waits, &wanted);
+}
+
+#[test]
+fn children_match_the_model() {
+    let wanted = [
+        "workflow added true",
+        "refused NoParent",
+        "refused CountChanged(2)",
+        "refused Invalid",
+        "job held after its end",
+        "job replayed as a child",
+        "job cancelled as a child",
+        "job as a grandchild",
+        "job dormant as a parent",
+        "job dead as a parent",
+        "job in a workflow as a parent",
+        "job with forgotten children",
+    ];
+    run(Scope::Children, &wanted);
+}
+
+#[test]
 fn sleeping_jobs_match_the_model() {
     let wanted = [
         "sleep Ok(())",
@@ -354,6 +408,7 @@ fn kinds(reply: &MessageReply) -> Vec<String> {
                 other => format!("append {other:?}"),
             })
             .collect(),
+        MessageReply::Woken(result) => vec![format!("wake {result:?}")],
         MessageReply::Slept(results) => results.iter().map(|it| format!("sleep {it:?}")).collect(),
         MessageReply::PurgedWaiting(1.., Some(_)) => vec!["purged a part".into()],
         MessageReply::Purged(1..) => vec!["purged".into()],

@@ -9,6 +9,7 @@ use laneway_core::messages::jobs::*;
 use laneway_core::messages::settlement::*;
 use laneway_core::messages::*;
 use laneway_core::rows::{Row, RowKey};
+use laneway_core::time::WallTime;
 use laneway_storage::codec::{decode, encode};
 
 use crate::golden::golden;
@@ -77,6 +78,42 @@ fn kept_jobs_and_edited_replays_are_golden() {
         Row::Messages(MessageRow::KeepsJobs),
     );
     assert_eq!(decode(&golden("kept-jobs-1.bin", &encode(&all))).ok(), Some(all));
+}
+
+#[test]
+fn waits_are_golden() {
+    let signal = Signal { frame: Offset(5), bytes: 6 };
+    let states = [WaitState::Open(Some(WallTime(7))), WaitState::Woken(signal), WaitState::TimedOut];
+    let kinds = [WaitKind::Children, WaitKind::Wake, WaitKind::Sleep];
+    let waits = states.into_iter().zip(kinds).map(|(state, kind)| Wait {
+        key: "k".into(),
+        kind,
+        state,
+        is_awaited: kind == WaitKind::Wake,
+    });
+    let spec = JobSpec {
+        waits: waits.collect(),
+        replayed: Some(WallTime(8)),
+        ..JobSpec::default()
+    };
+    let sleep = Sleep { receipt: RECEIPT, seconds: 9, copy: None };
+    let wait = NewWait { key: "k".into(), kind: WaitKind::Sleep, timeout_seconds: Some(10) };
+    let wake = NamedWake { id: JobId(11), name: "k".into(), value: Block { at: 12, bytes: 13 } };
+    let commands = vec![
+        ControlOp::Wait(vec![(sleep, vec![wait])]),
+        ControlOp::WakeNamed(wake),
+        ControlOp::ForgetLists(JobId(14)),
+    ];
+    let refusals = [
+        WakeError::Gone,
+        WakeError::AlreadyWoken,
+        WakeError::TimedOut,
+        WakeError::Full,
+        WakeError::Unsupported,
+    ];
+    let replies = refusals.map(|why| MessageReply::Woken(Err(why))).to_vec();
+    let all = (spec, AttemptEnd::Slept, commands, replies, SleepError::Full);
+    assert_eq!(decode(&golden("waits-1.bin", &encode(&all))).ok(), Some(all));
 }
 
 #[test]

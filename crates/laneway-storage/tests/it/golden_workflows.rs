@@ -262,9 +262,7 @@ fn spec() -> JobSpec {
             is_binding: false,
         },
         is_truncated: true,
-        log_gap: None,
-        owner: None,
-        group: None,
+        ..JobSpec::default()
     }
 }
 

@@ -5,6 +5,7 @@ use serde::de::{Deserializer, Error};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::WaitOutcome;
 use crate::input;
 
 /// The most entries in one item of an append.
@@ -36,7 +37,7 @@ pub struct JobAppend {
     /// 1 to 1,000 entries. A job's output has at most 64 MiB.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "entries")]
     pub output: Vec<OutputEntry>,
-    /// 1 to 1,000 memos, which is also the limit for a job.
+    /// 1 to 1,000 memos. A job has at most 10,000 memos and waits.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "entries")]
     pub memos: Vec<NewMemo>,
 }
@@ -52,6 +53,10 @@ pub struct OutputEntry {
     /// In place of `value`: the `output` of a memo that this run has used. Followers get it again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub repeat: Vec<[u32; 2]>,
+    /// In place of `value`: takes back all output of this run. Followers get `start` again, so a `repeat` of
+    /// what is to stay comes next. Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reset: bool,
 }
 
 /// The value of a call that later runs need not make.
@@ -79,6 +84,9 @@ pub struct MemosRequest {
     /// `nextCursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+    /// Reads the `outcomes` of the job's waits in place of its memos. Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
 }
 
 /// A page of memos with their values.
@@ -88,6 +96,9 @@ pub struct MemosRequest {
 pub struct MemoPage {
     /// Oldest first.
     pub memos: Vec<Memo>,
+    /// Only in the response to a request with `waits`. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outcomes: Vec<WaitOutcome>,
     /// The `cursor` of the next page; null on the last page.
     pub next_cursor: Option<String>,
 }
@@ -106,7 +117,7 @@ pub struct Memo {
 }
 
 /// Entries have their own limit, and do not count as items of the request.
-fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     input::with_item_limit(APPEND_ENTRIES_MAX, || input::objects(deserializer)).unwrap_or_else(|| {
         Err(Error::custom(format!(
             "an item can have at most {APPEND_ENTRIES_MAX} entries; split it"

@@ -7,6 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::{KeyLimits, Rate, WaitingFor};
 use crate::input;
 
+words! {
+    /// Who asked for a pause, if no operator did.
+    #[non_exhaustive]
+    PauseReason { Retry = "retry" }
+}
+
 /// Names one group of a standard queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -62,6 +68,9 @@ pub struct GroupSettings {
     /// The limit that replaces `limits.perKey` for it, or null.
     #[serde(default, deserialize_with = "input::tolerant::optional")]
     pub limit: Option<KeyLimits>,
+    /// `retry` if a failed job asked for the pause. Absent otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_reason: Option<PauseReason>,
 }
 
 /// One group of a standard queue. A message that was sent for later counts once it is due.
@@ -106,4 +115,7 @@ pub struct PausedGroup {
     pub group_id: String,
     /// When the pause ends, RFC 3339. Null if it lasts until it is resumed.
     pub paused_until: Option<String>,
+    /// `retry` if a failed job asked for the pause. Absent otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_reason: Option<PauseReason>,
 }

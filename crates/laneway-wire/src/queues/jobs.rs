@@ -90,6 +90,14 @@ pub struct JobMessage {
     /// In place of the queue's `retry`. Needs `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff: Option<super::RetryPolicy>,
+    /// What each run takes from the rates of its queue and tenant: 1, the default, up to their `count`.
+    /// Needs `keep`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u32>,
+    /// With `onDuplicate` `replace`: the most seconds by which replacements postpone the first send.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub max_wait: Option<u32>,
 }
 
 /// Moves a message that is not in flight to another time. It takes one of the two fields.

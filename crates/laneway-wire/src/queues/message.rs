@@ -102,6 +102,9 @@ pub struct WorkerHints {
     /// Every node stores a job's output and memos. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_output: bool,
+    /// Every node accepts an outcome's `charge` and `pause`. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_costs: bool,
 }
 
 /// One delivery of a message.

@@ -232,6 +232,12 @@ pub struct QueueInfo {
     /// Null while a partition is unavailable.
     #[serde(default)]
     pub jobs: Option<JobCounts>,
+    /// When the pause ends, RFC 3339. Absent without a pause, and for one that lasts until it is resumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_until: Option<String>,
+    /// `retry` if a failed job asked for the pause. Absent otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_reason: Option<super::PauseReason>,
 }
 
 /// Message counts of a queue, summed over its partitions.

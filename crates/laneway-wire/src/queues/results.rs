@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{DeliveryLog, ReceivedMessage, SendResult, SettleResult, WorkerHints};
+use super::{DeliveryLog, NewWait, ReceivedMessage, SendResult, SettleResult, WorkerHints};
 
 /// Response to a send.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -162,6 +162,15 @@ pub struct JobReceiveRequest {
     pub prefetch: u32,
 }
 
+/// It is out of range, so a sleep without waits needs its delay.
+fn no_delay() -> u32 {
+    u32::MAX
+}
+
+fn is_no_delay(seconds: &u32) -> bool {
+    *seconds == no_delay()
+}
+
 fn is_zero(count: &u32) -> bool {
     *count == 0
 }
@@ -200,6 +209,9 @@ pub struct JobAck {
     /// What the job has logged in this delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<DeliveryLog>,
+    /// What this run of the job has cost, in place of its `cost`: 0 to 1,000,000,000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charge: Option<u32>,
 }
 
 /// Body of a visibility change.
@@ -249,10 +261,19 @@ pub struct SleepRequest {
 pub struct JobSleep {
     /// The receipt of the delivery.
     pub receipt: String,
-    /// Seconds until it is ready if nothing wakes it, up to 366 days.
+    /// Seconds until it is ready if nothing wakes it, up to 366 days. With `waits` it is optional, and 0
+    /// stands for 366 days.
+    #[serde(default = "no_delay", skip_serializing_if = "is_no_delay")]
     #[serde(deserialize_with = "super::required_seconds")]
     pub delay: u32,
+    /// Up to 1,000 waits. The job is ready as soon as one of them has an outcome.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "super::append::entries")]
+    pub waits: Vec<NewWait>,
     /// What the job has logged in this delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<DeliveryLog>,
+    /// What this run of the job has cost, in place of its `cost`: 0 to 1,000,000,000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charge: Option<u32>,
 }

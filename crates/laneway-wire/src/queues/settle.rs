@@ -64,6 +64,12 @@ pub struct Release {
     /// What the job has logged in this delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<DeliveryLog>,
+    /// What this run of the job has cost, in place of its `cost`: 0 to 1,000,000,000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charge: Option<u32>,
+    /// Also pauses the message's tenant, or its queue if it has none, for `delay`. Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pause: bool,
 }
 
 /// Body of a nack, without the details of a failure.
@@ -132,6 +138,12 @@ pub struct DetailedNack {
     /// What the job has logged in this delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<DeliveryLog>,
+    /// What this run of the job has cost, in place of its `cost`: 0 to 1,000,000,000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charge: Option<u32>,
+    /// Also pauses the message's tenant, or its queue if it has none, for `delay`. Default false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pause: bool,
 }
 
 /// Body of a request to dead-letter received messages.
@@ -166,6 +178,9 @@ pub struct Rejection {
     /// What the job has logged in this delivery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<DeliveryLog>,
+    /// What this run of the job has cost, in place of its `cost`: 0 to 1,000,000,000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charge: Option<u32>,
 }
 
 /// Body of a visibility change.

@@ -5,8 +5,8 @@ use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage,
-    JobStates, MatchedJobs, SendJobRequest, SendJobResponse, WakeRequest, Workflow, WorkflowPage,
+    AddJobsRequest, AddJobsResponse, ChildPage, ChildResultPage, ChildResultsRequest, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage,
+    JobStates, MatchedJobs, SendChildrenRequest, SendJobRequest, SendJobResponse, WakeRequest, Workflow, WorkflowPage,
     WorkflowRequest,
 };
 
@@ -140,6 +140,12 @@ macro_rules! workflows_routes { ($expand:ident) => { $expand! {
         doc("List a job's memos, without their values").query(&[CURSOR]).json::<JobMemoPage>();
     delete "/v1/jobs/{id}/memos" => jobs::memos::forget, RedrivesStart, "jobs",
         doc("Delete the memos of a job that has ended, so that a replay makes their calls again");
+    get "/v1/jobs/{id}/children" => jobs::children::list, JobsRead, "jobs",
+        doc("List a job's children without their values, up to 100 in a page").query(&[LIMIT, CURSOR]).json::<ChildPage>();
+    post "/v1/queues/{id}/children" => jobs::children::send, Settle, "jobs",
+        doc("Send children of a running job, each at most once; also needs the receive or send permission").body::<SendChildrenRequest>().json::<AddJobsResponse>();
+    post "/v1/queues/{id}/child-results" => jobs::children::results, Settle, "jobs",
+        doc("Read the results of a running job's children").body::<ChildResultsRequest>().json::<ChildResultPage>();
     post "/v1/jobs/{id}/cancel" => jobs::job::cancel, Send, "jobs",
         doc("Cancel a job, also while it runs").json::<Job>();
     post "/v1/jobs/{id}/wake" => jobs::job::wake, Send, "jobs",

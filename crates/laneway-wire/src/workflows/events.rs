@@ -5,13 +5,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{JobFailure, JobState};
-use crate::queues::words;
+use crate::queues::{OpenWait, words};
 
 words! {
     /// At `start`, a reader discards the output so far. The output of a stored memo's call then comes again.
+    /// At `resume`, a run continues the attempt after a `wait` or a release, and the reader keeps the output.
     #[derive(Default)]
     #[non_exhaustive]
-    JobEventKind { #[default] Start = "start", Output = "output", Progress = "progress", Log = "log", End = "end" }
+    JobEventKind {
+        #[default] Start = "start", Output = "output", Progress = "progress", Log = "log", End = "end",
+        Wait = "wait", Resume = "resume"
+    }
 }
 
 /// The `data` of a server-sent event. The fields that its kind lacks are absent.
@@ -21,10 +25,10 @@ pub struct JobEvent {
     /// As `Last-Event-ID` or `after`, it continues the stream behind this event.
     pub id: String,
     pub kind: JobEventKind,
-    /// Of `start` and `log`: the attempt, counted from 1. A run after a sleep has the same number again.
+    /// Of `start`, `resume` and `log`: the attempt, counted from 1. A run after a sleep has the same number again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<u32>,
-    /// Of `start` and `log`, RFC 3339.
+    /// Of `start`, `resume` and `log`, RFC 3339. Of `wait`: when the job is ready at the latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
     /// Of `output` and `progress`.
@@ -33,6 +37,9 @@ pub struct JobEvent {
     /// Of `output`: whether an earlier run emitted it, in the call of a memo that this run has used.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeated: bool,
+    /// Of `wait`: the first 20 waits on which the job sleeps. Absent for a plain sleep.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<OpenWait>,
     /// Of `log`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,

@@ -70,6 +70,13 @@ pub struct SendJobRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "seconds")]
     pub wait_time: Option<u32>,
+    /// What each run takes from the rates of its queue and tenant: 1, the default, up to their `count`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost: Option<u32>,
+    /// With `onDuplicate` `replace`: the most seconds by which replacements postpone the first send.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "seconds")]
+    pub max_wait: Option<u32>,
 }
 
 /// A job that is durable.

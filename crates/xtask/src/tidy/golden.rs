@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 121] = [
+const FILES: [&str; 123] = [
     "backlog-compressed-1.bin",
     "compressed-block-1.bin",
     "drop-key-packs-entry-1.bin",
@@ -122,6 +122,8 @@ const FILES: [&str; 121] = [
     "free-cancels-row-1.bin",
     "settlement-1.bin",
     "job-parts-1.bin",
+    "waits-1.bin",
+    "costs-1.bin",
     "implicit-queues-1.bin",
     "job-owners-1.bin",
     "kept-jobs-1.bin",

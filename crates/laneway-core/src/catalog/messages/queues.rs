@@ -169,12 +169,7 @@ impl MessageCatalog {
                 .unwrap_or(base.dead_letter_resets_age),
             metadata: base.metadata.clone(),
         };
-        for (key, value) in &patch.metadata {
-            match value {
-                Some(value) => settings.metadata.insert(key.clone(), value.clone()),
-                None => settings.metadata.remove(key),
-            };
-        }
+        settings.patch_metadata(patch);
         if settings
             .metadata
             .iter()

@@ -4,10 +4,11 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobId, JobRetry, UNKNOWN_JOB};
+use super::{JobId, JobRetry, UNKNOWN_JOB, Waits};
 use crate::command::Block;
 use crate::ids::{Offset, QueueId};
 use crate::messages::controls::MovedKey;
+use crate::messages::costs::JobCost;
 use crate::messages::stored_group::StoredSpec;
 use crate::messages::{Position, Receipt, Transfer};
 use crate::time::WallTime;
@@ -82,8 +83,8 @@ pub struct RestoredJob {
     pub options: JobOptions,
 }
 
-/// Replays a job's dead letter with new arguments. The job loses its memos and progress, which came from the
-/// old ones. Needs feature level 10.
+/// Replays a job's dead letter with new arguments. The job loses its memos, output and progress, which came
+/// from the old ones. Needs feature level 10.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditedReplay {
     pub transfer: Transfer,
@@ -130,6 +131,12 @@ pub struct JobSpec {
     /// The sender of a job with a unique key or a dedup id, whose id any sender can learn by repeating that
     /// key. Needs feature level 10.
     pub owner: Option<SenderId>,
+    pub waits: Waits,
+    /// When its dead letter was last replayed. Needs feature level 10.
+    pub replayed: Option<WallTime>,
+    /// Only a parent or a child has it. Needs feature level 10.
+    pub family: Option<Box<super::Family>>,
+    pub cost: JobCost,
 }
 
 /// A hash of the API key or JWT subject that sent a job or workflow.
@@ -177,9 +184,15 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// A released run used no attempt, so the next one has its number.
+    /// A run that was released or slept used no attempt, so the next one has its number.
     pub fn is_released(&self) -> bool {
-        matches!(self.end, Some((_, AttemptEnd::Released)))
+        matches!(self.end, Some((_, AttemptEnd::Released | AttemptEnd::Slept)))
+    }
+
+    /// When it ended, if that was in a sleep.
+    pub fn slept(&self) -> Option<WallTime> {
+        let (ended, end) = self.end.as_ref()?;
+        (*end == AttemptEnd::Slept).then_some(*ended)
     }
 
     /// `None` while it runs.
@@ -203,6 +216,8 @@ pub enum AttemptEnd {
         is_unknown: bool,
         error: Option<Box<str>>,
     },
+    /// Needs feature level 10.
+    Slept,
 }
 
 impl AttemptEnd {
@@ -211,7 +226,7 @@ impl AttemptEnd {
         match self {
             Self::Failed(error) => error.as_ref().is_some_and(|error| error.starts_with(UNKNOWN_JOB)),
             Self::FailedWith { is_unknown, .. } => *is_unknown,
-            Self::Succeeded | Self::LeaseExpired | Self::Interrupted | Self::Released => false,
+            Self::Succeeded | Self::LeaseExpired | Self::Interrupted | Self::Released | Self::Slept => false,
         }
     }
 }

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobDetails, JobEnd, JobId, JobKey, JobRecord, JobRetry, JobSpec, JobStart};
-use super::{NewAttempts, SleepState, StoredAttempts};
+use super::{JobDetails, JobEnd, JobId, JobKey, JobRecord, JobRetry, JobStart};
+use super::{NewAttempts, SleepState, StoredAttempts, Wait};
 use crate::column::Column;
 use crate::ids::{MessageId, Offset, QueueId};
 use crate::memory::{content_bytes, count};
@@ -99,6 +99,7 @@ struct Template {
     retry: JobRetry,
     start: JobStart,
     is_chosen: bool,
+    /// Its times count from when the job became ready, so that neighbours with the same timeout share it.
     is_truncated: Extended,
 }
 
@@ -137,17 +138,17 @@ impl JobRecord {
             .as_ref()
             .is_some_and(|details| details.attempts.is_empty())
             && self.error.is_none()
-            && self.member.is_none()
+            && !self.is_held_by_others()
             && self.result.is_none()
             && self.sleep_bits().is_some()
     }
 
-    /// Whether it is a dead letter that fits a pack once its attempts are on disk.
-    pub(crate) fn is_packable_dead_letter(&self) -> bool {
-        self.end.is_some()
+    /// Whether it is a dead letter or has just slept, and fits a pack once its attempts are on disk.
+    pub(crate) fn fits_pack_without_attempts(&self) -> bool {
+        self.idle_from().is_some()
             && self.position.is_some()
             && self.details.is_some()
-            && self.member.is_none()
+            && !self.is_held_by_others()
             && self.result.is_none()
             && self.sleep_bits().is_some()
     }
@@ -155,7 +156,7 @@ impl JobRecord {
     /// The span of its message, if it may become dormant.
     pub(crate) fn packable_span(&self) -> Option<Position> {
         let position = self.position?;
-        (self.fits_pack() || self.is_packable_dead_letter()).then(|| position.span().start)
+        (self.fits_pack() || self.fits_pack_without_attempts()).then(|| position.span().start)
     }
 }
 
@@ -246,9 +247,11 @@ impl DormantJobPack {
     /// The frames of all jobs in their slot's value lane.
     pub(crate) fn frames(&self) -> impl Iterator<Item = Offset> {
         let fields = [Field::Arguments, Field::Progress, Field::Attempts];
-        self.indexes()
-            .flat_map(move |at| fields.map(|field| self.frame(field, at)))
-            .flatten()
+        self.indexes().flat_map(move |at| {
+            let values = self.template(at).is_truncated.waits().iter().filter_map(Wait::value);
+            let own = fields.map(|field| self.frame(field, at));
+            own.into_iter().flatten().chain(values.map(|value| value.frame))
+        })
     }
 
     pub(crate) fn record(&self, at: usize) -> JobRecord {
@@ -261,14 +264,15 @@ impl DormantJobPack {
         let chosen_id = template
             .is_chosen
             .then(|| wide(Field::ChosenHigh, Field::ChosenLow));
-        let extended = template.is_truncated.clone();
+        let ready = sent.wrapping_add(get(Field::ReadyAfterSent));
+        let extended = template.is_truncated.clone().shifted(ready);
         let details = JobDetails {
             spec: extended.into_spec(template.name.clone(), chosen_id, template.retry),
             arguments: self
                 .frame(Field::Arguments, at)
                 .expect("a sound pack has all arguments"),
             argument_bytes: narrow(Field::ArgumentBytes),
-            ready: WallTime(sent.wrapping_add(get(Field::ReadyAfterSent))),
+            ready: WallTime(ready),
             waited_us: get(Field::Waited),
             attempts: Vec::new(),
         };
@@ -404,7 +408,7 @@ impl DormantJobPack {
         let mut set = |field: Field, value: u64| values[field as usize] = value;
         set(Field::Offset, offset.0);
         set(Field::HasMessage, record.position.is_some().into());
-        set(Field::Template, count(self.intern(record, &details.spec)));
+        set(Field::Template, count(self.intern(record, details)));
         set(Field::MessageHigh, low(record.message.0 >> 64));
         set(Field::MessageLow, low(record.message.0));
         set(Field::ChosenHigh, low(chosen >> 64));
@@ -434,7 +438,8 @@ impl DormantJobPack {
     }
 
     /// The index of the record's template, which is added if it is new.
-    fn intern(&mut self, record: &JobRecord, spec: &JobSpec) -> usize {
+    fn intern(&mut self, record: &JobRecord, details: &JobDetails) -> usize {
+        let spec = &details.spec;
         let template = Template {
             queue: record.queue,
             project: record.project.clone(),
@@ -444,7 +449,7 @@ impl DormantJobPack {
             retry: spec.retry,
             start: record.start,
             is_chosen: spec.chosen_id.is_some(),
-            is_truncated: Extended::of(spec),
+            is_truncated: Extended::of(spec).shifted(details.ready.0.wrapping_neg()),
         };
         let known = self.templates.iter().position(|it| *it == template);
         known.unwrap_or_else(|| {

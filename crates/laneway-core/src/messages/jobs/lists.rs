@@ -10,7 +10,8 @@ use crate::time::WallTime;
 /// The stored size of a job's output, over all its runs.
 pub const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 
-pub const MEMOS_MAX: u32 = 1_000;
+/// Until the partition has applied `KeepJobs`. From then on, the limit is [`super::KEYS_MAX`].
+pub const EARLY_MEMOS_MAX: u32 = 1_000;
 
 /// Set in the ids of these lanes, which therefore lie between those of queues and those of values.
 const LANE_MARK: u64 = 1 << 61;

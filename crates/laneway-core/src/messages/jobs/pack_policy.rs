@@ -28,7 +28,7 @@ impl JobRecord {
     /// with it.
     pub(crate) fn may_move_to_disk(&self) -> bool {
         self.end.is_some_and(|(_, end)| end != JobEnd::DeadLettered)
-            && self.member.is_none()
+            && !self.is_held_by_others()
             && self.position.is_none()
             && !self.has_large_result()
     }

@@ -2,11 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::JobRecord;
+use super::{JobRecord, Wait};
 use crate::command::Block;
 use crate::ids::Offset;
 use crate::messages::{Receipt, ReceiptError};
 use crate::time::WallTime;
+
+/// A job with more waits keeps its row, so that a dormant pack stays small.
+const PACKED_WAITS_MAX: usize = 16;
 
 /// Replaces a running job's message with a scheduled copy, and gives back its attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +35,8 @@ pub enum SleepError {
     Unsupported,
     /// A transaction holds the message, or the leader made no copy.
     Retry,
+    /// Its waits would exceed [`super::KEYS_MAX`].
+    Full,
 }
 
 /// The value of a wake, as a frame in the slot's value lane.
@@ -86,11 +91,15 @@ impl JobRecord {
 
     pub(crate) fn signals(&self) -> impl Iterator<Item = Signal> + use<> {
         let sleep = self.sleep_state();
-        sleep.signal.into_iter().chain(sleep.unseen)
+        let values = self.waits().iter().filter_map(Wait::value);
+        sleep.signal.into_iter().chain(sleep.unseen).chain(Vec::from_iter(values))
     }
 
-    /// `None` if a dormant pack cannot hold its sleep.
+    /// `None` if a dormant pack cannot hold its sleep or its waits.
     pub(super) fn sleep_bits(&self) -> Option<u32> {
+        if self.waits().len() > PACKED_WAITS_MAX {
+            return None;
+        }
         self.sleep.as_ref().map_or(Some(0), |sleep| sleep.to_bits())
     }
 }

@@ -1,4 +1,4 @@
-//! The attempts and the error of a dead job, which move to a frame of its slot's value lane.
+//! The attempts and the error of a dead or sleeping job, which move to a frame of its slot's value lane.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,17 +29,23 @@ pub struct StoredAttempts {
     pub last_number: u32,
 }
 
-/// Replaces all attempts of a dead job with a frame, unless it has been replayed since the leader read them.
+/// Replaces all attempts of a job with a frame, unless it has run again since the leader read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewAttempts {
     pub id: JobId,
-    /// With `receives`, it tells one death from the next.
+    /// See [`JobRecord::idle_from`]. With `receives`, it tells one death or sleep from the next.
     pub ended: WallTime,
     pub receives: u32,
     pub block: Block,
 }
 
 impl JobRecord {
+    /// When the job ended, or else its latest run, if that is in memory and ended in a sleep.
+    pub fn idle_from(&self) -> Option<WallTime> {
+        let slept = || self.details.as_ref()?.attempts.last()?.slept();
+        self.end.map(|(ended, _)| ended).or_else(slept)
+    }
+
     /// Makes a copy of a record whole again, given the content of its frame.
     pub fn join_attempts(&mut self, past: PastAttempts) {
         let Some((stored, details)) = self.stored_attempts.take().zip(self.details.as_mut()) else {

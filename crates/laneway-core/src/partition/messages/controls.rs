@@ -4,6 +4,7 @@
 //! message has. A [`Controls`] row exists only as long as its message. At most two messages have one unique
 //! key, and then exactly one `follows`.
 
+pub(super) mod costs;
 mod expiry;
 pub(super) mod groups;
 pub(super) mod index;
@@ -60,10 +61,15 @@ impl Engine<'_> {
             }
             ControlOp::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
             ControlOp::ReplayEdited(edit) => return self.replay_edited(queue, &edit),
-            ControlOp::Sleep(sleeps) => return Ok(self.sleep_jobs(queue, &sleeps)),
+            ControlOp::Sleep(sleeps) => return Ok(self.sleep_jobs(queue, sleeps.iter().map(|it| (it, None)))),
+            ControlOp::Wait(sleeps) => {
+                return Ok(self.sleep_jobs(queue, sleeps.iter().map(|(it, waits)| (it, Some(&waits[..])))));
+            }
+            ControlOp::WakeNamed(wake) => return Ok(MessageReply::Woken(self.wake_named(queue, wake))),
             ControlOp::Wake(id, signal) => return Ok(self.signal_job(queue, id, signal)),
             ControlOp::Append(appends) => return Ok(self.append_entries(queue, &appends)),
-            ControlOp::ForgetMemos(id) => return Ok(self.forget_memos(id)),
+            ControlOp::ForgetMemos(id) => return Ok(self.forget(id, false)),
+            ControlOp::ForgetLists(id) => return Ok(self.forget(id, true)),
             ControlOp::StoreLogs(logs) => return Ok(self.store_logs(queue, &logs)),
             ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
             ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),
@@ -72,6 +78,7 @@ impl Engine<'_> {
                 let state = self.control_state_mut(queue);
                 state.fence = state.fence.max(token);
             }
+            ControlOp::Debt(grant) => self.record_debt(queue, grant)?,
             ControlOp::Expire => self.expire_by_ttl(queue),
             ControlOp::Supersede => self.supersede(queue),
             ControlOp::Retention(prefixes) => self.expire_counted(queue, &prefixes),

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use super::MessageTables;
+use super::children::index::ChildIndex;
 use super::controls::index::ControlIndex;
 use super::controls::keys::KeyIndex;
 use super::jobs::index::JobIndex;
@@ -37,6 +38,7 @@ pub(super) struct Index {
     pub(super) jobs: JobIndex,
     pub(super) lists: ListIndex,
     pub(super) steps: StepIndex,
+    pub(super) children: ChildIndex,
 }
 
 /// The indexes of the queues that have a live lane here. Indexing it with any other queue gives an empty one.

@@ -5,6 +5,7 @@
 //! in one pack, never in both. A job that has ended has the default start.
 
 pub(super) mod attempts;
+mod charge;
 mod counts;
 mod damage;
 mod delete;
@@ -22,6 +23,7 @@ mod restore;
 mod sleep;
 mod start;
 mod tags;
+mod waits;
 
 use super::Engine;
 use crate::messages::MessageKey;
@@ -33,10 +35,13 @@ impl Engine<'_> {
     pub(super) fn insert_record(&mut self, id: JobId, record: JobRecord) {
         self.touch(MessageKey::JobRecord(id));
         self.tables.index.set_job(id, &record, &self.tables.pages, true);
-        let member = record.member;
+        let (member, has_family) = (record.member, record.family().is_some());
         self.tables.records.insert(id, Box::new(record));
         if let Some(member) = member {
             self.tables.classify_step(member.workflow, member.step);
+        }
+        if has_family {
+            self.tables.classify_family(id);
         }
     }
 
@@ -50,6 +55,7 @@ impl Engine<'_> {
         index.set_job(id, record, &self.tables.pages, false);
         edit(record);
         index.set_job(id, record, &self.tables.pages, true);
+        let has_family = record.family().is_some();
         if let Some((old, new)) = old.zip(record.member).filter(|(old, new)| old != new) {
             let may_decide = [old.phase, new.phase].contains(&Phase::Parked)
                 || !index.steps.has_open(new.workflow, new.step);
@@ -57,6 +63,9 @@ impl Engine<'_> {
             if may_decide {
                 self.decide(new.workflow);
             }
+        }
+        if has_family {
+            self.tables.classify_family(id);
         }
     }
 
@@ -79,6 +88,9 @@ impl Engine<'_> {
         self.wake_job(id);
         let record = self.take_record(id);
         self.outlive_record(id, &record);
+        if record.family().is_some() {
+            self.tables.classify_family(id);
+        }
         for offset in record.frames() {
             self.values().release(id.slot(), offset);
         }

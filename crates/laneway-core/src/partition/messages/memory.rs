@@ -55,6 +55,9 @@ const DETAILS_BYTES: u64 = 160;
 const ATTEMPT_BYTES: u64 = 64;
 const SLEEP_BYTES: u64 = 64;
 
+/// A wait without its key.
+const WAIT_BYTES: u64 = 96;
+
 /// What a further failed attempt adds to a job's record and history, with a shortened error.
 const RETRY_BYTES: u64 = 512;
 
@@ -78,6 +81,12 @@ pub(super) const ACKS_BYTES: u64 = 56;
 
 /// The further index entries of a job in a workflow.
 const MEMBER_BYTES: u64 = 256;
+
+/// The index entries of a child that its parent holds.
+const CHILD_BYTES: u64 = 320;
+
+/// What the record of a parent or a child has beside its details.
+const FAMILY_BYTES: u64 = 128;
 
 /// The most that a message with a record adds.
 const KEPT_BYTES: u64 =
@@ -202,6 +211,14 @@ impl MessageTables {
     /// Like [`MessageCommand::growth`], with what the first lane of a queue brings.
     pub(in crate::partition) fn growth(&self, command: &MessageCommand) -> Growth {
         let growth = command.growth().lasting(self.lifetime_seconds(command));
+        // Only a parent's end frees its children. So it begins only if all those of its key fit, and leaves
+        // the rest of the room to the parents that have begun.
+        if let MessageCommand::Workflow(WorkflowCommand::SendChildren(new)) = command
+            && !self.holds_children(new.receipt.position)
+        {
+            let later = u64::from(new.count).saturating_sub(count(new.jobs.jobs.len()));
+            return Growth::Urgent(growth.bytes() + later * (RECORD_BYTES + DETAILS_BYTES + CHILD_BYTES));
+        }
         if let MessageCommand::Queue { queue, .. } = command
             && self.lane_count(*queue) == 0
         {
@@ -305,12 +322,10 @@ impl JobRecord {
             + content_bytes(&self.error)
             + self.stored_attempts.as_ref().map_or(0, |_| ATTEMPT_BYTES)
             + self.sleep.as_ref().map_or(0, |_| SLEEP_BYTES)
+            + self.family().map_or(0, |_| FAMILY_BYTES)
+            + self.holder().map_or(0, |_| CHILD_BYTES)
             + self.member.map_or(0, |_| MEMBER_BYTES);
-        let is_woken = self.end.is_none()
-            && self
-                .sleep
-                .as_ref()
-                .is_some_and(|it| it.sleeps > 0 && it.unseen.is_some());
+        let is_woken = self.end.is_none() && self.is_woken();
         Weight::of_queue(self.queue, if is_woken { Stage::Woken } else { stage }, bytes)
     }
 }
@@ -332,7 +347,7 @@ impl DormantJobPack {
 
 /// A job that has failed holds room for its remaining attempts, because retries are never held back.
 fn room_to_retry(details: &JobDetails) -> u64 {
-    let ended = details.attempts.iter().filter(|attempt| attempt.end.is_some());
+    let ended = details.attempts.iter().filter(|attempt| attempt.end.is_some() && attempt.slept().is_none());
     match ended.count() {
         0 => 0,
         failed => RETRY_BYTES * count(ATTEMPTS_KEPT.saturating_sub(failed)),
@@ -373,6 +388,16 @@ impl MessageCommand {
             Operation::Control(ControlOp::Wake(..)) => {
                 Growth::Urgent(RECORD_BYTES + DETAILS_BYTES + SLEEP_BYTES)
             }
+            Operation::Control(ControlOp::WakeNamed(wake)) => {
+                Growth::Urgent(RECORD_BYTES + DETAILS_BYTES + WAIT_BYTES + count(wake.name.len()))
+            }
+            Operation::Control(ControlOp::Wait(sleeps)) => {
+                let waits = sleeps.iter().flat_map(|(_, waits)| waits);
+                match waits.map(|wait| WAIT_BYTES + count(wait.key.len())).sum() {
+                    0 => Growth::None,
+                    bytes => Growth::Finishing(bytes),
+                }
+            }
             // Only a list's first entries can add a row.
             Operation::Control(ControlOp::Append(appends)) => {
                 match appends.iter().filter(|append| append.at == 0).count() {
@@ -398,6 +423,7 @@ impl MessageCommand {
                 receive_op!()
                 | ControlOp::Start(_)
                 | settle_op!(_)
+                | ControlOp::Debt(_)
                 | ControlOp::Fence(_)
                 | ControlOp::Requeue(_)
                 | ControlOp::Cancel(_)
@@ -406,6 +432,7 @@ impl MessageCommand {
                 | ControlOp::Sleep(_)
                 | ControlOp::StoreLogs(_)
                 | ControlOp::ForgetMemos(_)
+                | ControlOp::ForgetLists(_)
                 | ControlOp::PurgeWaiting(_)
                 | ControlOp::PurgeGroup(..)
                 | ControlOp::Retention(_)
@@ -451,11 +478,16 @@ fn workflow_growth(command: &WorkflowCommand) -> Growth {
             (Some(&new.plan), &new.jobs)
         }
         WorkflowCommand::Add(_, _, new) | WorkflowCommand::AddDetailed(_, _, new, _) => (None, new),
+        WorkflowCommand::SendChildren(new) => (None, &new.jobs),
         WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_) => return Growth::None,
     };
     let lanes: BTreeSet<_> = new.jobs.iter().map(|job| (job.queue, job.priority)).collect();
     let lanes = 2 * (LANE_BYTES + ROW_BYTES + 4 * DELIVERY_BYTES) * count(lanes.len());
-    let jobs = lanes + KEPT_BYTES * count(new.jobs.len());
+    let link = match command {
+        WorkflowCommand::SendChildren(new) => FAMILY_BYTES + CHILD_BYTES + count(new.key.len()),
+        _ => 0,
+    };
+    let jobs = lanes + (KEPT_BYTES + link) * count(new.jobs.len());
     let Some(plan) = plan else {
         // The running job that adds them cannot end without them.
         return Growth::Draining(jobs);

@@ -32,6 +32,7 @@ impl Engine<'_> {
         }
         self.tables.queues.insert(state);
         self.switch_key_limits(&old, &queue);
+        self.switch_rate(&old, &queue);
         if old.parks() != queue.parks() {
             self.switch_parking(&queue);
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::controls::costs::Meter;
 use super::index::ready_rank;
 use super::order::Order;
 use super::{Engine, MessageTables, plus_seconds};
@@ -12,7 +13,7 @@ use crate::messages::{
     BATCH_MESSAGES_MAX, DeliveryState, Leased, MessageReply, NONCE_INDEX_MASK, Operation, Position, Queue,
     Receipt, Received, Rejection, TRACKED_MESSAGES_MAX,
 };
-use crate::time::{LeaseTime, WallTime};
+use crate::time::WallTime;
 
 /// Bounds a receive that keeps meeting exhausted messages.
 const LANE_VISITS_MAX: usize = 256;
@@ -104,10 +105,10 @@ impl Engine<'_> {
         let wanted = usize::try_from(wanted).expect("at most one batch");
         let (now, priority_min) = (self.now, grant.map_or(0, |grant| grant.priority_min));
         let order = choice.order(&queue);
-        let mut messages = Vec::new();
+        let (mut messages, mut meter) = (Vec::new(), Meter::new(&queue, grant));
         let (mut visited_any, mut found_any) = (false, false);
         for _ in 0..LANE_VISITS_MAX {
-            if settings.paused || messages.len() >= wanted {
+            if settings.paused || messages.len() >= wanted || meter.need.is_some() {
                 break;
             }
             let Some((lane, count)) = choice.next_lane(self.tables, id, priority_min) else {
@@ -116,15 +117,15 @@ impl Engine<'_> {
             let lane = self.yield_turn(&queue, lane, choice);
             let count = count.min(wanted - messages.len());
             let messages_max = count.min(self.tables.key_room(lane, now.lease));
-            let positions = self.tables.deliverable(&queue, lane, messages_max, choice);
+            let mut positions = self.tables.deliverable(&queue, lane, messages_max, choice);
             (visited_any, found_any) = (true, found_any || !positions.is_empty());
-            if self.expire_overdue(id, &positions) {
+            if self.expire_overdue(id, &positions) || !self.afford(&mut meter, lane, &mut positions) {
                 continue;
             }
             let before = messages.len();
             self.lease(&queue, &positions, (receive.nonce, seconds), order, &mut messages);
             self.start_attempts(&queue, &messages[before..], worker);
-            self.charge_key(lane, messages.len() - before);
+            self.pay(&mut meter, lane, &messages[before..]);
             if self.tables.lanes[&lane].turn.is_some() {
                 self.set_ready(lane, true);
             }
@@ -132,12 +133,7 @@ impl Engine<'_> {
         if visited_any && !found_any {
             return Err(Rejection::TrackedFull);
         }
-        if let Some(grant) = grant.filter(|grant| grant.debt_us > 0 && !messages.is_empty()) {
-            let state = self.control_state_mut(id);
-            state.busy_until = state
-                .busy_until
-                .max(LeaseTime(now.lease.0.saturating_add(grant.debt_us)));
-        }
+        self.close_meter(&meter, !messages.is_empty())?;
         // The reader must not drop the backlog of a group that was parked, nor what belongs in the
         // dead-letter queue.
         let is_kept = |leased: &Leased| self.tables.parking.contains_key(&leased.receipt.position.lane);

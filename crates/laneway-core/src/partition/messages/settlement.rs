@@ -78,6 +78,7 @@ impl Engine<'_> {
                     self.write_log(queue, *receipt, *replaces, *block)
                 }
                 SettlePart::LogLeftOut(receipt) => self.mark_log_gap(queue, *receipt),
+                SettlePart::Charge(receipt, charge) => self.apply_charge(queue, *receipt, *charge),
             }
         }
         let given_back = reasons.into_iter().filter_map(|(index, reason)| {
@@ -117,7 +118,10 @@ impl Engine<'_> {
                     }
                     rejected.extend((reason == NackReason::DeadLetter).then_some(nacked.position));
                 }
-                SettlePart::Details(..) | SettlePart::Log(..) | SettlePart::LogLeftOut(_) => {}
+                SettlePart::Details(..)
+                | SettlePart::Log(..)
+                | SettlePart::LogLeftOut(_)
+                | SettlePart::Charge(..) => {}
             }
         }
         let has_rejected = !rejected.is_empty();

@@ -3,7 +3,7 @@
 //! **Invariants.** A workflow shares its slot with its jobs, and only [`Engine::edit_workflow`] changes its
 //! row. Steps are decided by the command that ends their last job. Bounded rounds then change their messages.
 
-mod commands;
+pub(super) mod commands;
 pub(super) mod index;
 mod packing;
 mod query;

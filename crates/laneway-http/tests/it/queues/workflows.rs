@@ -2,6 +2,8 @@
 
 mod actions;
 mod arguments;
+mod children;
+mod costs;
 mod damage;
 mod dead;
 mod held;
@@ -448,6 +450,11 @@ async fn results_and_progress_of_an_encrypted_queue_are_not_stored_in_the_clear(
     settle(broker, "q/append", json!([output, memos])).await;
     let stored = call(broker, "POST /q/memos", json!({"receipt": receipt})).await;
     assert_eq!(stored.json()["memos"], memos["memos"]);
+    let wake = json!({"name": "approval", "signal": SECRET});
+    let target = path("jobs", &message["job"]["id"]) + "/wake";
+    broker.post(&target, &wake).await.expect(204);
+    let stored = call(broker, "POST /q/memos", json!({"receipt": receipt, "waits": true})).await;
+    assert_eq!(stored.json()["outcomes"][0]["value"], SECRET);
     ack(broker, "q", &message, SECRET.into()).await;
     let job = read(broker, &path("jobs", &message["job"]["id"])).await;
     assert_eq!([&job["arguments"], &job["log"]["lines"][0]["text"]], [SECRET; 2]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::messages::controls::ControlOp;
-use laneway_core::messages::jobs::{Append, AppendError, ListKind, MEMOS_MAX, OUTPUT_BYTES_MAX};
+use laneway_core::messages::jobs::{Append, AppendError, EARLY_MEMOS_MAX, KEYS_MAX, ListKind, OUTPUT_BYTES_MAX};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation};
 use laneway_replica::Replicas;
 use laneway_storage::codec;
@@ -25,7 +25,6 @@ use crate::messages::{Error, ErrorCode, Queue, QueueRef, Receipt, SettleError, v
 use crate::routing::{AtLeader, Route};
 
 const VALUE_BYTES_MAX: usize = 256 << 10;
-const KEY_BYTES_MAX: usize = 256;
 const SPANS_MAX: usize = 32_768;
 
 /// No stored entry is larger, even encrypted.
@@ -129,12 +128,8 @@ fn check(item: &NewEntries) -> Result<(ListKind, u32), Error> {
                 return Err(Error::invalid("repeat can name only earlier output"));
             }
             Entry::Repeat(_) => {}
-            Entry::Memo { key, .. } if !(1..=KEY_BYTES_MAX).contains(&key.len()) => {
-                return Err(Error::invalid(format!(
-                    "a memo's key must have 1 to {KEY_BYTES_MAX} bytes"
-                )));
-            }
-            Entry::Memo { value, output, .. } => {
+            Entry::Memo { key, value, output } => {
+                validate::memo_key("a memo's key", key)?;
                 check_size("the memo's value", value.len(), RESULT_BYTES_MAX, "bytes")?;
                 output_needed = output_needed.max(end_of(output)?);
             }
@@ -175,7 +170,7 @@ fn refusal(kind: ListKind, why: AppendError) -> SettleError {
             ErrorCode::MessageTooLarge,
             match kind {
                 ListKind::Output => format!("a job's output can have at most {OUTPUT_BYTES_MAX} bytes"),
-                ListKind::Memos => format!("a job can have at most {MEMOS_MAX} memos"),
+                ListKind::Memos => format!("a job can have at most {KEYS_MAX} memos and waits, or {EARLY_MEMOS_MAX} below feature level 10"),
             },
         ),
     })

@@ -3,20 +3,24 @@
 //!
 //! **Invariant.** A record's events are told only after a later read has reached the end of the output. So
 //! `start` and `end` follow all output of the earlier runs.
+//!
+//! A run that continues an attempt emits its output from the beginning. The reader is told only what follows
+//! the values that it has. If the run emits others or fewer, the reader gets a start and the whole run.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::messages::jobs::{JobId, ListKind, SenderId};
+use laneway_core::messages::jobs::{JobId, JobWait, ListKind, SenderId, Waits};
 use laneway_raft::FeatureLevel;
 use laneway_replica::partition::ends::{EndWatch, change_id};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cursor::EventId;
+use super::cursor::{EventId, Shown};
 use super::read::{Page, ReadList, Whose};
 use super::{Entry, Run, Span};
 use crate::api::RequestError;
@@ -37,7 +41,12 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobEvent {
+    /// The reader discards the output so far.
     Start(Run),
+    /// A run continues the attempt, and the reader keeps the output.
+    Resume(Run),
+    /// The job sleeps, at most until then.
+    Wait(WallTime, Waits),
     Output {
         value: Bytes,
         is_repeated: bool,
@@ -175,27 +184,37 @@ impl Follower<'_> {
             (self.told.base, self.told.place, self.told.repeated) = (page.base, page.from, 0);
         }
         for (_, run, entry) in page.entries {
-            self.tell_starts(Some(run));
+            if self.tell_starts(Some(run)).is_break() {
+                return Ok(());
+            }
+            if entry == Entry::RESET {
+                self.start_at(self.told.place + 1);
+                continue;
+            }
             if let Entry::Repeat(spans) = entry {
                 self.repeat = Some(skip(spans.into(), self.told.repeated));
                 return Ok(());
             }
             (self.told.place, self.told.repeated) = (self.told.place + 1, 0);
-            self.tell_value(entry, false);
+            if self.tell_value(entry, false).is_break() {
+                return Ok(());
+            }
         }
-        if page.has_more {
+        if page.has_more || self.tell_starts(None).is_break() {
             return Ok(());
         }
-        self.tell_starts(None);
         self.tell_log(u32::MAX);
         self.tell_progress();
         if self.version != Some(page.version) {
             self.version = Some(page.version);
             self.status = self.read_status().await?;
+        } else if let Some(shown) = self.told.shown.filter(|it| it.missing.count > 0 && self.is_run_over()) {
+            self.start_at(shown.first);
         } else if self.status.job.record.end.is_some() {
             self.told.has_ended = true;
             self.tell(JobEvent::End(Box::new(self.status.clone())));
         } else {
+            self.tell_wait();
             self.pause = if is_signalled { PAUSE_MAX } else { POLL_PAUSE };
         }
         Ok(())
@@ -229,7 +248,9 @@ impl Follower<'_> {
             if spans.front().is_some_and(|span| span[0] == place) {
                 spans = skip(spans, 1);
                 self.told.repeated += 1;
-                self.tell_value(entry, true);
+                if self.tell_value(entry, true).is_break() {
+                    return Ok(());
+                }
             }
         }
         self.repeat = Some(spans);
@@ -262,18 +283,53 @@ impl Follower<'_> {
         self.watch.is_some() && messages.waiters.subscribe_end(slot, key).await
     }
 
-    /// Tells the runs up to `last`, or else all in the timeline. That lacks old runs and those that slept.
-    fn tell_starts(&mut self, last: Option<Run>) {
+    /// Tells the runs up to `last`, or else all in the timeline. That lacks old runs and released ones.
+    /// It breaks if the output must be read again from an earlier place.
+    fn tell_starts(&mut self, last: Option<Run>) -> ControlFlow<()> {
         if last.is_some_and(|last| last <= self.told.run) {
-            return;
+            return ControlFlow::Continue(());
         }
         let earlier = runs(&self.status).filter(|run| last.is_none_or(|last| *run < last));
         for run in Vec::from_iter(earlier.chain(last)) {
-            if run > self.told.run {
-                self.tell_log(run.attempt);
-                self.told.run = run;
-                self.tell(JobEvent::Start(run));
+            if run <= self.told.run {
+                continue;
             }
+            let (place, is_same_attempt) = (self.told.place, run.attempt == self.told.run.attempt);
+            let shown = self.told.shown.filter(|_| is_same_attempt);
+            if let Some(shown) = shown.filter(|it| it.missing.count > 0 && it.first < place) {
+                self.start_at(shown.first);
+                return ControlFlow::Break(());
+            }
+            self.tell_log(run.attempt);
+            self.told.run = run;
+            let Some(Shown { all, .. }) = shown else {
+                self.start_at(place);
+                continue;
+            };
+            self.told.shown = Some(Shown { first: place, all, missing: all, has_waited: false });
+            self.tell(JobEvent::Resume(run));
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Makes the reader discard its output, and goes on from this place of the latest run.
+    fn start_at(&mut self, first: u32) {
+        (self.told.place, self.told.repeated) = (first, 0);
+        self.told.shown = self.told.job.map(|_| Shown { first, ..Shown::default() });
+        self.tell(JobEvent::Start(self.told.run));
+    }
+
+    fn is_run_over(&self) -> bool {
+        self.status.job.record.end.is_some() || matches!(self.status.job.wait, Some(JobWait::Sleep(_)))
+    }
+
+    fn tell_wait(&mut self) {
+        if let Some(JobWait::Sleep(due)) = self.status.job.wait
+            && let Some(shown) = &mut self.told.shown
+            && !std::mem::replace(&mut shown.has_waited, true)
+        {
+            let waits = self.status.job.record.waits().iter().cloned().collect();
+            self.tell(JobEvent::Wait(due, waits));
         }
     }
 
@@ -301,10 +357,18 @@ impl Follower<'_> {
         }
     }
 
-    fn tell_value(&mut self, entry: Entry, is_repeated: bool) {
-        if let Entry::Value(value) = entry {
+    /// It breaks if the output must be read again from an earlier place.
+    fn tell_value(&mut self, entry: Entry, is_repeated: bool) -> ControlFlow<()> {
+        if let Entry::Value(value) = entry
+            && self.told.shown.as_mut().is_none_or(|shown| shown.is_new(&value))
+        {
             self.tell(JobEvent::Output { value, is_repeated });
         }
+        let Some(shown) = self.told.shown.filter(|shown| shown.has_diverged()) else {
+            return ControlFlow::Continue(());
+        };
+        self.start_at(shown.first);
+        ControlFlow::Break(())
     }
 
     fn tell(&mut self, event: JobEvent) {

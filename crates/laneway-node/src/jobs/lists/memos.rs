@@ -64,7 +64,7 @@ impl Jobs {
                 let text = "the job's queue was deleted, so no run can use its memos";
                 return Err(failed(Error::new(ErrorCode::QueueNotFound, text)));
             };
-            if self.forget_in(&queue, job.id).await? {
+            if self.forget_in(&queue, job.id, false).await? {
                 // After that command, no pack can take the memos that it did not have already.
                 if self.router.has_level(FeatureLevel::RELEASE_0_10).await? {
                     let forget = ForgetPackedMemos(job.record.queue, job.id);
@@ -80,13 +80,15 @@ impl Jobs {
         })
     }
 
-    /// Comes before their replay. A job that was replayed since the listing keeps its memos.
+    /// Comes before their replay. It also deletes their output, from feature level 10. A job that was
+    /// replayed since the listing keeps both.
     pub fn forget_memos_of<'a>(&'a self, jobs: &'a MatchedJobs) -> Response<'a, ()> {
         Box::pin(async move {
+            let with_output = self.router.has_level(FeatureLevel::RELEASE_0_10).await?;
             for targets in jobs.targets.chunks(CONCURRENT_COMMANDS_MAX) {
                 let mut calls = Vec::new();
                 for target in targets {
-                    calls.push(Box::pin(self.forget_in(&target.queue, target.id)));
+                    calls.push(Box::pin(self.forget_in(&target.queue, target.id, with_output)));
                 }
                 try_join_all(calls).await?;
             }
@@ -127,8 +129,9 @@ impl Jobs {
     }
 
     /// Returns false if the job has not ended. The queue only carries the command.
-    async fn forget_in(&self, queue: &Queue, id: JobId) -> Result<bool, RequestError> {
-        let forget = Apply::new(queue, None, Operation::Control(ControlOp::ForgetMemos(id)));
+    async fn forget_in(&self, queue: &Queue, id: JobId, with_output: bool) -> Result<bool, RequestError> {
+        let operation = if with_output { ControlOp::ForgetLists(id) } else { ControlOp::ForgetMemos(id) };
+        let forget = Apply::new(queue, None, Operation::Control(operation));
         match self.messages.apply_at(id.slot(), forget).await.map_err(failed)? {
             MessageReply::Changed(results) => Ok(results.iter().all(Result::is_ok)),
             other => Err(failed(Error::of_reply(&other))),

@@ -210,6 +210,7 @@ fn find(tables: &MessageTables, whose: Whose, now: Stamps) -> Result<(Location, 
         xxh3_64(&codec::encode(&(
             job.state,
             run.map(Run::of),
+            job.record.sleep_state().sleeps,
             job.record.values(),
         )))
     });

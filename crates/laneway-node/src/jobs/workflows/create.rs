@@ -63,14 +63,19 @@ pub struct StepJob {
 }
 
 /// A job of a request, with its place there.
-struct Placed<'a> {
+pub(crate) struct Placed<'a> {
     step: u8,
-    step_name: &'a str,
+    /// `None` for a child.
+    step_name: Option<&'a str>,
     index: usize,
     job: &'a StepJob,
 }
 
-fn place<'a>(step: u8, step_name: &'a str, jobs: &'a [StepJob]) -> impl Iterator<Item = Placed<'a>> {
+pub(crate) fn place_children(jobs: &[StepJob]) -> Vec<Placed<'_>> {
+    place(0, None, jobs).collect()
+}
+
+fn place<'a>(step: u8, step_name: Option<&'a str>, jobs: &'a [StepJob]) -> impl Iterator<Item = Placed<'a>> {
     let jobs = jobs.iter().enumerate();
     jobs.map(move |(index, job)| Placed {
         step,
@@ -88,7 +93,8 @@ impl Placed<'_> {
             index,
             ..
         } = self;
-        let message = format!("steps[{step}] ({step_name:?}): jobs[{index}]: {error}");
+        let step = step_name.map(|name| format!("steps[{step}] ({name:?}): "));
+        let message = format!("{}jobs[{index}]: {error}", step.unwrap_or_default());
         failed(Error::new(error.code, message))
     }
 }
@@ -117,7 +123,7 @@ impl Jobs {
             let id = self.tenants_slot(&new).await?.map_or(id, |slot| id.in_slot(slot));
             let mut jobs = Vec::new();
             for (at, step) in (0..).zip(&new.steps) {
-                jobs.extend(place(at, &step.name, &step.jobs));
+                jobs.extend(place(at, Some(&step.name), &step.jobs));
             }
             self.router.check_gateway_disk()?;
             let create = |jobs, options| {
@@ -177,18 +183,13 @@ impl Jobs {
             let workflow = self.read_workflow(project, id).await?.workflow;
             let at = step_index(&workflow, step).ok_or_else(step_not_found)?;
             tenant::inherit(workflow.plan.group.as_deref(), &mut jobs).map_err(failed)?;
-            let jobs: Vec<_> = place(at, step, &jobs).collect();
+            let jobs: Vec<_> = place(at, Some(step), &jobs).collect();
             if let Some(keyless) = jobs.iter().find(|placed| placed.job.key.is_none()) {
                 return Err(keyless.naming(&Error::invalid("key is required, so that a retry adds nothing")));
             }
             let add = |jobs, options| WorkflowCommand::AddDetailed(id, receipt, jobs, options);
             match self.store_jobs(project, id.slot(), 0, &jobs, &add).await? {
-                WorkflowReply::Added(added) => {
-                    for (placed, _) in jobs.iter().zip(&added).filter(|(_, (_, duplicate))| !duplicate) {
-                        self.messages.count_named(&placed.job.queue, 1, 0);
-                    }
-                    Ok(added)
-                }
+                WorkflowReply::Added(added) => Ok(self.count_added(&jobs, added)),
                 other => Err(unexpected(&other)),
             }
         })
@@ -196,8 +197,16 @@ impl Jobs {
 }
 
 impl Jobs {
+    /// Counts those that are no duplicates as sent.
+    pub(crate) fn count_added(&self, jobs: &[Placed<'_>], added: Vec<(JobId, bool)>) -> Vec<(JobId, bool)> {
+        for (placed, _) in jobs.iter().zip(&added).filter(|(_, (_, duplicate))| !duplicate) {
+            self.messages.count_named(&placed.job.queue, 1, 0);
+        }
+        added
+    }
+
     /// `plan_bytes` is what the command adds to the project's stored bytes beside its jobs.
-    async fn store_jobs(
+    pub(crate) async fn store_jobs(
         &self,
         project: &str,
         slot: Slot,
@@ -246,7 +255,7 @@ impl Jobs {
     async fn queues_of(&self, jobs: &[Placed<'_>]) -> Result<Option<Vec<Arc<Queue>>>, RequestError> {
         let mut queues = Vec::with_capacity(jobs.len());
         for placed in jobs {
-            let queue = self.queue_of(placed.job).await;
+            let queue = self.queue_of(placed).await;
             queues.push(queue.map_err(|error| placed.naming(&error))?);
         }
         let mut enabled = Vec::new();
@@ -266,37 +275,42 @@ impl Jobs {
         Ok(are_current.then_some(queues))
     }
 
-    async fn queue_of(&self, job: &StepJob) -> Result<Arc<Queue>, Error> {
+    async fn queue_of(&self, placed: &Placed<'_>) -> Result<Arc<Queue>, Error> {
+        let job = placed.job;
         let queue = self.messages.resolve(&job.queue).await;
         let queue = queue.map_err(|error| error.advise_creation(&job.queue, true))?;
-        if self.check_member(&queue, job).is_ok() {
+        if self.check_member(&queue, placed).is_ok() {
             return Ok(queue);
         }
         // No partition sees a rejected job, so nothing else would notice that the settings are stale.
         let queue = self.messages.queue(&job.queue).await?;
-        self.check_member(&queue, job)?;
+        self.check_member(&queue, placed)?;
         Ok(queue)
     }
 
-    fn check_member(&self, queue: &Queue, StepJob { key, outgoing, .. }: &StepJob) -> Result<(), Error> {
+    fn check_member(&self, queue: &Queue, placed: &Placed<'_>) -> Result<(), Error> {
+        let (StepJob { key, outgoing, .. }, is_child) = (placed.job, placed.step_name.is_none());
+        let what = if is_child { "a child" } else { "a job of a workflow" };
         let (message, controls) = (&outgoing.message, &outgoing.controls);
         if queue.is_fifo() || queue.single_slot {
             return Err(Error::invalid(format!(
-                "a workflow needs a standard queue, and {:?} is not one",
+                "{} needs a standard queue, and {:?} is not one",
+                if is_child { "a child" } else { "a workflow" },
                 queue.name
             )));
         }
         for (field, is_given) in [
             ("dedupId", message.dedup_id.is_some()),
             ("uniqueKey", controls.unique.is_some()),
-            ("ttl", controls.ttl_ms.is_some() || message.ttl_ms.is_some()),
-            ("keep", outgoing.keep_seconds.is_some()),
+            ("ttl", controls.ttl_ms.is_some() && !is_child || message.ttl_ms.is_some()),
+            ("keep", outgoing.keep_seconds.is_some() && !is_child),
+            ("key", key.is_some() && is_child),
             ("jobId", outgoing.job.chosen_id.is_some()),
             ("deliverAt", matches!(controls.due, Some(Due::At(_)))),
         ] {
             if is_given {
                 return Err(Error::invalid(format!(
-                    "{field} does not apply to a job of a workflow"
+                    "{field} does not apply to {what}"
                 )));
             }
         }

@@ -24,7 +24,7 @@ use crate::routing::AtLeader;
 pub(super) const SCAN_MAX: usize = 2_048;
 
 /// A page ends with the item that reaches this size.
-pub(super) const PAGE_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const PAGE_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkflowStatus {

@@ -28,13 +28,21 @@ impl WorkflowRequest {
 /// Makes the workflow's tenant that of each job. Unlike a group, a message's tenant is valid in any standard
 /// queue.
 pub(super) fn inherit(group: Option<&str>, jobs: &mut [StepJob]) -> Result<(), Error> {
+    share(group, jobs, |found| {
+        format!("all jobs of a workflow have its groupId, which is {found}; start a workflow for each tenant")
+    })
+}
+
+pub(crate) fn inherit_from_parent(group: Option<&str>, jobs: &mut [StepJob]) -> Result<(), Error> {
+    share(group, jobs, |found| format!("a child has its parent's groupId, which is {found}"))
+}
+
+fn share(group: Option<&str>, jobs: &mut [StepJob], explain: fn(String) -> String) -> Result<(), Error> {
     for message in jobs.iter_mut().map(|job| &mut job.outgoing.message) {
         if let Some(own) = message.group_id.take().filter(|own| Some(own.as_str()) != group) {
             validate::group("groupId", Some(&own))?;
             let expected = group.map_or_else(|| "none".to_owned(), |group| format!("{group:?}"));
-            return Err(Error::invalid(format!(
-                "all jobs of a workflow have its groupId, which is {expected} and not {own:?}; start a workflow for each tenant"
-            )));
+            return Err(Error::invalid(explain(format!("{expected} and not {own:?}"))));
         }
         message.tenant = group.map(Into::into);
     }
@@ -45,7 +53,7 @@ pub(super) fn check_slot(queue: &Queue, job: &StepJob, slot: Slot) -> Result<(),
     match &job.outgoing.message.tenant {
         Some(tenant) if queue.takes_groups() && tenant_slot(queue, tenant) != slot => {
             Err(Error::invalid(format!(
-                "the tenant's limits in {:?} would not be exact, because the workflow's queues keep their tenants apart; create each of them anew with fairGroups or limits.perKey, instead of adding the setting later",
+                "the tenant's limits in {:?} would not be exact, because these jobs' queues keep their tenants apart; create each of them anew with fairGroups or limits.perKey, instead of adding the setting later",
                 queue.name
             )))
         }

@@ -180,6 +180,9 @@ impl Leader<'_> {
                     None => *known.insert(self.clock_offset().await?),
                 };
                 *due = Box::pin(self.due_by_clock(position, *due, offset)).await?;
+                if let Some(details) = job.record.details.as_mut().filter(|_| !offset.is_negligible()) {
+                    details.spec.waits.map_deadlines(|deadline| offset.to_clock(deadline));
+                }
             }
         }
         Ok(())

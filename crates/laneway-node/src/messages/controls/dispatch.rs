@@ -5,6 +5,7 @@
 //! the partitions reject all others. While that partition is down, the next one stands in. For priorities
 //! alone, each gateway is its own. A receive that knows where to look limits the survey to a [`Scope`].
 
+mod correct;
 mod ledger;
 mod outages;
 mod scope;
@@ -20,14 +21,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use laneway_core::ids::{PartitionId, QueueId};
-use laneway_core::messages::Rejection;
 use laneway_core::messages::controls::{FencingToken, Grant};
 use laneway_core::messages::jobs::Recipient;
+use laneway_core::messages::{Flag, Rejection};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::correct::CorrectRate;
 use self::ledger::{Ledger, Verdict, Wanted};
 use self::outages::Outages;
 use self::scope::Scope;
@@ -36,7 +38,7 @@ use self::urgent::Listeners;
 pub(crate) use self::urgent::UrgentSent;
 use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
-use crate::messages::lease::{Lease, LeaseRequest};
+use crate::messages::lease::{Lease, LeaseRequest, Tally};
 use crate::messages::records::context::Delivered;
 use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, Route, RouteTable, Target};
@@ -118,7 +120,7 @@ pub(in crate::messages) struct Permit {
     /// The highest priority in its partition.
     pub(in crate::messages) priority: u8,
     grant: Grant,
-    leased: Option<u32>,
+    leased: Option<Tally>,
     /// How long the other partitions go first afterwards.
     defer: Duration,
     /// It delivered a message that keeps coming back.
@@ -134,7 +136,9 @@ impl Drop for Permit {
             .as_mut()
             .filter(|ledger| ledger.token == self.owner)
         {
-            ledger.complete(self.route.partition(), self.count, self.leased, Instant::now());
+            let leased = self.leased.map(|tally| tally.messages);
+            ledger.complete(self.route.partition(), self.count, leased, Instant::now());
+            ledger.count_costs(self.route.partition(), self.leased, Instant::now());
             ledger.defer(self.route.partition(), Instant::now() + self.defer);
             if self.is_repeat {
                 ledger.yield_to_others(self.route.partition());
@@ -230,7 +234,9 @@ impl Messages {
     fn new_ledger(&self, old: Option<&Ledger>, queue: &Queue, table: &RouteTable) -> Ledger {
         let last = old.map_or(0, |old| old.superseded_by.unwrap_or(old.token.epoch));
         let epoch = self.now().0.max(last + 1);
-        Ledger::new(queue.version, queue.limit(), epoch, table.ids())
+        let mut ledger = Ledger::new(queue.version, queue.limit(), epoch, table.ids());
+        ledger.counts_costs = queue.limit().rate.is_some() && queue.has(Flag::Costs);
+        ledger
     }
 
     async fn dispatch_here(&self, request: Dispatch) -> Result<Dispatched, Error> {
@@ -346,7 +352,7 @@ impl Messages {
         let (leased, messages) = match answer {
             Ok(answer) => answer,
             Err(error) if error.error().class == ErrorClass::Unavailable => {
-                (0, Err(retry(error.into_error())))
+                (Tally::default(), Err(retry(error.into_error())))
             }
             Err(error) => return Err(error.into_error().into()),
         };
@@ -359,8 +365,11 @@ impl Messages {
             Err(error) if error.code == ErrorCode::NoLeader => SURVEY_AGE_MAX,
             Err(_) => DEFER_AFTER_ERROR,
         };
-        let is_short = leased < permit.count;
+        let is_short = leased.messages < permit.count;
         drop(permit);
+        if leased.need > 0 {
+            Box::pin(self.enable(lease.queue, Flag::Costs)).await;
+        }
         let messages = messages?;
         let next = dispatcher.with_ledger(|ledger| ledger.decide(Wanted::up_to(1), Instant::now()));
         let has_more = is_short || matches!(next, Verdict::Grant(..) | Verdict::Borrow(..));
@@ -489,7 +498,7 @@ impl Messages {
             route,
             count,
             grant,
-            leased: Some(0),
+            leased: Some(Tally::default()),
             defer: Duration::ZERO,
             is_repeat: false,
         }))

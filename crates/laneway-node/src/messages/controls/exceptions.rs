@@ -99,10 +99,7 @@ impl Messages {
     pub(in crate::messages) async fn end_pauses(&self, known: &mut PauseEnds) -> Result<Next, RequestError> {
         let version = Some(self.replicas.catalog.version());
         if known.version != version {
-            let first_end = |queue: &Arc<Queue>| {
-                let end = queue.group_pauses().map(|(_, until)| until).min()?;
-                Some((end, queue.queue_id()))
-            };
+            let first_end = |queue: &Arc<Queue>| Some((queue.next_pause_end()?, queue.queue_id()));
             known.ends = self.catalog(|catalog| catalog.queues().filter_map(first_end).collect());
             known.ends.sort_unstable();
             known.version = version;

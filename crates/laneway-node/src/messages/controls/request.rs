@@ -2,16 +2,18 @@
 
 use laneway_core::ids::QueueId;
 use laneway_core::messages::controls::{ControlOp, Due, PRIORITY_MAX};
+use laneway_core::messages::costs::COST_MAX;
 use laneway_core::messages::{AdminAction, Flag, Operation, QueueAction};
+use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use tokio::time::timeout_at;
 
 use crate::messages::leader::Apply;
-use crate::messages::outgoing::Outgoing;
-use crate::messages::{Error, Messages, Queue, QueuePatch, WallTime, records as jobs, validate};
+use crate::messages::outgoing::{Controls, Outgoing};
+use crate::messages::{Error, Messages, NewMessage, Queue, QueuePatch, WallTime, records as jobs, validate};
 
 /// How far ahead a message can be due.
-const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
+pub(in crate::messages) const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
 
 impl Messages {
     /// Whether a send would accept the message.
@@ -29,6 +31,12 @@ impl Messages {
         validate::range("ttl", ttl_seconds, 1..=DELAY_SECONDS_MAX)?;
         validate::range("keep", outgoing.keep_seconds, validate::KEEP_SECONDS)?;
         jobs::request::check(outgoing)?;
+        if let Some(cost) = outgoing.job.cost {
+            self.check_cost(queue, message, cost)?;
+        }
+        if let Some(seconds) = controls.wait_seconds_max {
+            self.check_longest_wait(controls, seconds)?;
+        }
         controls.due.map_or(Ok(()), |due| self.check_due(due))?;
         if queue.is_fifo() && controls.priority > 0 {
             return Err(Error::invalid("priority applies only to standard queues"));
@@ -45,6 +53,54 @@ impl Messages {
             return Err(Error::invalid("uniqueKey and dedupId cannot be combined"));
         }
         validate::text("uniqueKey", Some(&unique.key), validate::ID_CHARS_MAX)
+    }
+
+    fn check_cost(&self, queue: &Queue, message: &NewMessage, cost: u32) -> Result<(), Error> {
+        validate::range("cost", cost, 1..=COST_MAX)?;
+        let group = message.group_id.as_deref();
+        let of_group = group.map(|group| queue.group_limit(group).unwrap_or_else(|| queue.key_limit()));
+        for (whose, limit) in [("the queue", Some(queue.limit())), ("its groupId", of_group)] {
+            if let Some(rate) = limit
+                .and_then(|limit| limit.rate)
+                .filter(|rate| cost > rate.count)
+            {
+                return Err(Error::invalid(format!(
+                    "cost {cost} is more than the whole rate of {whose}, which is {} per {} s",
+                    rate.count, rate.per_seconds
+                )));
+            }
+        }
+        self.check_cost_level("cost")
+    }
+
+    fn check_longest_wait(&self, controls: &Controls, seconds: u32) -> Result<(), Error> {
+        validate::range("maxWait", seconds, 1..=DELAY_SECONDS_MAX)?;
+        if !controls.unique.as_ref().is_some_and(|unique| unique.replaces) {
+            return Err(Error::invalid(
+                "maxWait needs a uniqueKey, and onDuplicate \"replace\"",
+            ));
+        }
+        if matches!(controls.due, Some(Due::At(_))) {
+            return Err(Error::invalid(
+                "maxWait and deliverAt cannot be combined; use delay",
+            ));
+        }
+        self.check_cost_level("maxWait")
+    }
+
+    /// Whether an outcome may have a charge or a pause.
+    pub fn takes_costs(&self) -> bool {
+        self.router.feature_level() >= FeatureLevel::RELEASE_0_10
+    }
+
+    fn check_cost_level(&self, field: &str) -> Result<(), Error> {
+        let (level, needed) = (self.router.feature_level(), FeatureLevel::RELEASE_0_10);
+        if level >= needed {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "{field} needs feature level {needed}, and the cluster is at level {level}: upgrade every node, then run laneway ctl cluster finalize"
+        )))
     }
 
     pub(in crate::messages) fn check_due(&self, due: Due) -> Result<(), Error> {
@@ -69,18 +125,23 @@ impl Messages {
 
     /// Turns on a flag that a send calls for. A failure does not fail the send.
     pub(in crate::messages) async fn enable(&self, queue: QueueId, flag: Flag) {
+        if let Err(error) = self.turn_on(queue, flag).await {
+            tracing::debug!(%queue, ?flag, %error, "the queue's flag is not set yet");
+        }
+    }
+
+    /// Does nothing while another request takes too long to turn a flag on.
+    pub(super) async fn turn_on(&self, queue: QueueId, flag: Flag) -> Result<(), Error> {
         // Each change of the queue makes the sends that are under way start again.
         let dispatcher = self.dispatcher(queue);
         let turn = timeout_at(self.router.leader_deadline(), dispatcher.enabling.lock()).await;
         if turn.is_err() || self.catalog(|catalog| catalog.queue(queue).is_none_or(|row| row.has(flag))) {
-            return;
+            return Ok(());
         }
         let mut patch = QueuePatch::default();
         patch.set_flag(flag, true);
         let change = AdminAction::Change(queue, QueueAction::Update(patch));
-        if let Err(error) = Box::pin(self.administer(None, change)).await {
-            tracing::debug!(%queue, ?flag, %error, "the queue's flag is not set yet");
-        }
+        Box::pin(self.administer(None, change)).await.map(drop)
     }
 
     /// Removes the sequence numbers of a source that has ended. An error only leaves a small row behind.

@@ -115,7 +115,9 @@ impl ControlCounts {
             scheduled: tables.scheduled(queue),
             expired: state.expired,
             priorities,
-            throttled_by: Wait::of_keys(tables, queue, None).collect(),
+            throttled_by: Wait::of_keys(tables, queue, None)
+                .chain(tables.saves_for_next_job(queue, now.lease).then_some(Wait::Rate))
+                .collect(),
             lag_ms: tables
                 .next_due_in(queue)
                 .map_or(0, |due| now.wall.0.saturating_sub(due.0) / 1000),

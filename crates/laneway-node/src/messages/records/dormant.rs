@@ -1,4 +1,4 @@
-//! Making unread and dead jobs dormant, and reading the attempts that this moves to disk.
+//! Making unread, sleeping and dead jobs dormant, and reading the attempts that this moves to disk.
 
 use laneway_core::messages::MessageCommand;
 use laneway_core::messages::jobs::{
@@ -130,7 +130,7 @@ impl Leader<'_> {
 
 /// `None` unless the record has all its attempts.
 fn write(id: JobId, mut record: JobRecord, blob: &mut Vec<u8>) -> Option<NewAttempts> {
-    let (ended, _) = record.end.filter(|_| record.stored_attempts.is_none())?;
+    let ended = record.idle_from().filter(|_| record.stored_attempts.is_none())?;
     let frame = encode(&record.take_attempts());
     Some(NewAttempts {
         id,

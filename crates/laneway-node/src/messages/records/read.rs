@@ -27,6 +27,7 @@ pub const PROGRESS_BYTES_MAX: usize = 4 << 10;
 /// About what a job takes of a response, without its values and its error.
 pub(crate) const JOB_BYTES: usize = 512;
 const ATTEMPT_BYTES: usize = 256;
+const WAIT_BYTES: usize = 128;
 
 /// A value may be packed or replaced between finding and reading it.
 const READS_MAX: usize = 3;
@@ -77,7 +78,9 @@ impl JobStatus {
         let attempts = record.details.as_ref().map_or(0, |it| it.attempts.len());
         let error = record.error.as_deref().map_or(0, str::len);
         let log = self.log.as_deref().map_or(0, JobLog::bytes);
-        (JOB_BYTES + ATTEMPT_BYTES * attempts + values.map(Bytes::len).sum::<usize>() + error + log) as u64
+        let waits = record.waits().iter().map(|wait| WAIT_BYTES + wait.key.len());
+        let sizes = values.map(Bytes::len).chain(waits);
+        (JOB_BYTES + ATTEMPT_BYTES * attempts + sizes.sum::<usize>() + error + log) as u64
     }
 }
 

@@ -1,6 +1,7 @@
 //! Checks what a sender asks of a job, and takes the job's details from its message.
 
 use laneway_core::messages::Flag;
+use laneway_core::messages::costs::JobCost;
 use laneway_core::messages::jobs::{JobOptions, JobSpec, SenderId};
 use laneway_storage::codec;
 
@@ -39,8 +40,8 @@ impl Described {
                 retry: job.retry,
                 is_truncated: start.len() < body.len(),
                 group: group.map(Into::into),
-                log_gap: None,
-                owner: None,
+                cost: JobCost::of(job.cost),
+                ..JobSpec::default()
             },
             arguments: seal(&marked)?.unwrap_or(marked),
         })

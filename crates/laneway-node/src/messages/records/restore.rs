@@ -96,7 +96,11 @@ impl<'a> Restoration<'a> {
                 .seal_body(&letter.source_name, arguments, is_sealed_body(&stored.body))
         };
         let described = Described::new(
-            JobRequest { chosen_id, retry },
+            JobRequest {
+                chosen_id,
+                retry,
+                cost: None,
+            },
             stored
                 .envelope
                 .group_id

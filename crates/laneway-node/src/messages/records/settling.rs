@@ -37,6 +37,10 @@ pub struct Extras {
     /// Only for a nack.
     pub details: Option<Box<Details>>,
     pub log: Option<Arc<DeliveryLog>>,
+    /// What the delivery has cost, in place of its job's estimate.
+    pub charge: Option<u32>,
+    /// Pauses the message's tenant, or else its queue.
+    pub pause_seconds: Option<u32>,
 }
 
 impl Extras {
@@ -221,6 +225,8 @@ impl Settling<'_> {
             write_block(&mut blob, |blob| codec::push_frame(blob, "", None, None, value))
         };
         for (at, &(index, receipt)) in (0..).zip(part) {
+            let charge = self.extras.get(index).and_then(|it| it.charge);
+            parts.extend(charge.map(|charge| SettlePart::Charge(receipt, charge)));
             let Some(mut action) = self.action(index).cloned() else {
                 continue;
             };

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::messages::controls::{ControlOp, Due, Requeue, RequeueTo};
-use laneway_core::messages::jobs::{Sleep, SleepCopy, SleepError};
+use laneway_core::messages::jobs::{KEYS_MAX, NewWait, Sleep, SleepCopy, SleepError, WaitKind};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position, Rejection};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +15,22 @@ use super::settling::Extras;
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::by_partition::{Part, PartReply, Results};
+use crate::messages::controls::request::DELAY_SECONDS_MAX;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
 use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, validate};
+use crate::routing::features::feature_level;
 use crate::routing::{AtLeader, RetryDeadline, Route};
+
+pub const SLEEP_SECONDS_MAX: u32 = DELAY_SECONDS_MAX;
+
+#[derive(Clone, Debug)]
+pub struct JobSleep {
+    pub receipt: String,
+    pub seconds: u32,
+    /// The first of them that has an outcome ends the sleep. The caller has checked for feature level 10.
+    pub waits: Vec<NewWait>,
+}
 
 impl Messages {
     /// Lets the job of each receipt sleep for so many seconds, and returns the results in request order. It
@@ -25,12 +38,12 @@ impl Messages {
     pub fn sleep_jobs<'a>(
         &'a self,
         queue: &'a QueueRef,
-        sleeps: &'a [(String, u32)],
+        sleeps: &'a [JobSleep],
         logs: Vec<Extras>,
     ) -> BoxFuture<'a, Result<Results, Error>> {
         Box::pin(async move {
             validate::batch("receipts", sleeps.len())?;
-            for (_, seconds) in sleeps {
+            for JobSleep { seconds, .. } in sleeps {
                 self.check_due(Due::AfterSeconds(*seconds))?;
             }
             let logs = &logs[..];
@@ -42,22 +55,30 @@ impl Messages {
     async fn sleep_in(
         &self,
         queue: Arc<Queue>,
-        sleeps: &[(String, u32)],
+        sleeps: &[JobSleep],
         logs: &[Extras],
     ) -> Result<Results, Error> {
         let mut pending: Vec<(usize, Receipt)> = Vec::new();
-        for (index, (text, _)) in sleeps.iter().enumerate() {
-            pending.extend(text.parse::<Receipt>().ok().map(|receipt| (index, receipt)));
+        let mut all = vec![Err(SettleError::Malformed); sleeps.len()];
+        for (index, sleep) in sleeps.iter().enumerate() {
+            match sleep.waits.iter().try_for_each(check_wait) {
+                Ok(()) => pending.extend(sleep.receipt.parse().ok().map(|receipt| (index, receipt))),
+                Err(error) => all[index] = Err(SettleError::Failed(error)),
+            }
         }
         // Each call holds about one message's worth of copies at a time.
         let call_bytes = u64::from(queue.settings.message_bytes_max).max(1);
         let calls_max = pending.len().min(self.router.partition_ids().len()).max(1);
         let grant = budget::reserve(call_bytes..=call_bytes * calls_max as u64).await?;
         let calls_max = usize::try_from(grant.bytes() / call_bytes).unwrap_or(1);
-        let (queue, all) = (&*queue, vec![Err(SettleError::Malformed); sleeps.len()]);
+        let queue = &*queue;
+        let refunds = self.apply_charges(queue, &mut pending, logs, &mut all).await?;
         let slept = self.by_partition(all, &pending, calls_max, |route, part: Part| {
             Box::pin(async move {
-                let has_log = |(at, _): &(usize, Receipt)| logs.get(*at).is_some_and(|it| it.log.is_some());
+                let has_log = |(at, _): &(usize, Receipt)| {
+                    logs.get(*at)
+                        .is_some_and(|it| it.log.is_some() || it.charge.is_some())
+                };
                 if part.iter().any(has_log)
                     && let Err(error) = self.store_logs(queue, logs, route, &part).await?
                 {
@@ -65,13 +86,15 @@ impl Messages {
                 }
                 let request = SleepJobs {
                     queue: queue.queue_id(),
-                    sleeps: part.iter().map(|(at, it)| (*it, sleeps[*at].1)).collect(),
+                    sleeps: part.iter().map(|(at, it)| (*it, sleeps[*at].seconds, sleeps[*at].waits.clone())).collect(),
                     bytes_max: call_bytes.min(MOVE_BYTES_MAX),
                 };
                 self.sleep_at(queue, route, request).await
             })
         });
-        slept.await
+        let results = slept.await?;
+        self.refund(queue, refunds, &results).await;
+        Ok(results)
     }
 
     async fn sleep_at(&self, queue: &Queue, route: Route, request: SleepJobs) -> PartReply {
@@ -97,24 +120,43 @@ impl Messages {
     }
 }
 
+fn check_wait(wait: &NewWait) -> Result<(), Error> {
+    validate::memo_key("a wait's key", &wait.key)?;
+    match (wait.kind, wait.timeout_seconds) {
+        (WaitKind::Sleep, None) => Err(Error::invalid("a wait of the kind sleep needs a timeout")),
+        (WaitKind::Children, Some(_)) => Err(Error::invalid("a wait for children cannot have a timeout")),
+        (_, seconds) => validate::range("timeout", seconds.unwrap_or(0), 0..=SLEEP_SECONDS_MAX),
+    }
+}
+
+pub(crate) fn fifo_cannot_wait() -> Error {
+    Error::invalid(
+        "a job of a fifo queue cannot sleep or wait, because it would lose its order; use a standard queue",
+    )
+}
+
+pub(crate) fn too_many_keys() -> Error {
+    let text = format!("a job can have at most {KEYS_MAX} keys of memos, waits and children");
+    Error::new(ErrorCode::MessageTooLarge, text)
+}
+
 fn refusal(queue: &Queue, why: SleepError) -> SettleError {
     SettleError::Failed(match why {
         SleepError::Receipt(error) => return SettleError::Rejected(error),
         SleepError::Retry => Rejection::KeyPending.into(),
-        SleepError::Unsupported if queue.is_fifo() => Error::invalid(
-            "a job of a fifo queue cannot sleep, because it would lose its order; use a standard queue",
-        ),
+        SleepError::Unsupported if queue.is_fifo() => fifo_cannot_wait(),
+        SleepError::Full => too_many_keys(),
         SleepError::Unsupported => Error::invalid("only a job can sleep; send the message with keep"),
     })
 }
 
-/// Receipts of one partition, with their seconds.
+/// Receipts of one partition, with their seconds and waits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SleepJobs {
-    queue: QueueId,
-    sleeps: Vec<(Receipt, u32)>,
+    pub(crate) queue: QueueId,
+    pub(crate) sleeps: Vec<(Receipt, u32, Vec<NewWait>)>,
     /// A command ends with the copy that reaches this size.
-    bytes_max: u64,
+    pub(crate) bytes_max: u64,
 }
 
 impl AtLeader for SleepJobs {
@@ -134,20 +176,19 @@ impl AtLeader for SleepJobs {
             jobs
         });
         let jobs = jobs.await?;
-        for &(receipt, seconds) in &self.sleeps {
+        let (total, mut key_bytes) = (self.sleeps.len(), 0);
+        for (receipt, seconds, waits) in self.sleeps {
             let copy = if jobs.contains(&receipt.position) {
                 leader.copy_job(receipt.position, &mut blob).await?
             } else {
                 None
             };
-            sleeps.push(Sleep {
-                receipt,
-                seconds,
-                copy,
-            });
-            if blob.len() as u64 >= self.bytes_max || results.len() + sleeps.len() == self.sleeps.len() {
+            key_bytes += waits.iter().map(|wait| size_of::<NewWait>() + wait.key.len()).sum::<usize>();
+            sleeps.push((Sleep { receipt, seconds, copy }, waits));
+            if (blob.len() + key_bytes) as u64 >= self.bytes_max || results.len() + sleeps.len() == total {
+                key_bytes = 0;
                 replicas.check_disk_reserve(blob.len())?;
-                let operation = Operation::Control(ControlOp::Sleep(std::mem::take(&mut sleeps)));
+                let operation = Operation::Control(sleep_op(replicas, std::mem::take(&mut sleeps)));
                 let command = MessageCommand::on(self.queue, operation);
                 match leader.propose(command, std::mem::take(&mut blob).into()).await? {
                     MessageReply::Slept(more) => results.extend(more),
@@ -157,6 +198,14 @@ impl AtLeader for SleepJobs {
         }
         Ok(MessageReply::Slept(results))
     }
+}
+
+fn sleep_op(replicas: &Replicas, sleeps: Vec<(Sleep, Vec<NewWait>)>) -> ControlOp {
+    let has_waits = sleeps.iter().any(|(_, waits)| !waits.is_empty());
+    if has_waits || feature_level(replicas) >= FeatureLevel::RELEASE_0_10 {
+        return ControlOp::Wait(sleeps);
+    }
+    ControlOp::Sleep(sleeps.into_iter().map(|(sleep, _)| sleep).collect())
 }
 
 impl Leader<'_> {

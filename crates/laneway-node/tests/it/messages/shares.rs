@@ -7,7 +7,7 @@ use laneway_core::messages::controls::Due;
 use laneway_core::messages::jobs::{JobEnd, JobId};
 use laneway_core::state::{Action, Key, Kind, NewValue, Operation};
 use laneway_node::memory::MemoryKind;
-use laneway_node::messages::{Controls, Outgoing};
+use laneway_node::messages::{Controls, JobSleep, Outgoing};
 use laneway_node::transactions::{Fetch, StateOp, StateRequest};
 use laneway_node::{ClusterChange, FeatureLevel, NodeSettings, RequestError, TransactRequest};
 
@@ -143,7 +143,11 @@ async fn work(queue: &Client, action: &SettleAction) -> Vec<u32> {
 /// Puts every visible job to sleep for a day.
 async fn sleep_all(queue: &Client) {
     while let batch @ [_, ..] = &queue.api.receive(&queue.queue, up_to(100), None).await.unwrap()[..] {
-        let sleeps: Vec<_> = batch.iter().map(|it| (it.receipt.to_string(), 86_400)).collect();
+        let sleeps = Vec::from_iter(batch.iter().map(|it| JobSleep {
+            receipt: it.receipt.to_string(),
+            seconds: 86_400,
+            waits: Vec::new(),
+        }));
         let results = queue
             .api
             .sleep_jobs(&queue.queue, &sleeps, Vec::new())
@@ -159,7 +163,7 @@ async fn wake(queue: &Client, id: JobId) -> Result<(), RequestError> {
         .job(DEFAULT_PROJECT, id, 0, Box::pin(std::future::pending()));
     queue
         .jobs
-        .wake_job(&status.await?.job, b"1", Some(&fresh_key()))
+        .wake_job(&status.await?.job, None, b"1", Some(&fresh_key()))
         .await
 }
 

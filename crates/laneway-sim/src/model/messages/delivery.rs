@@ -143,14 +143,14 @@ impl MessageModel {
                 .push(format!("a receive went below priority {priority_min}"));
         }
         let (count, wanted) = (messages.len() as u64, room.min(receive.messages_max.into()));
-        if count > wanted || count < wanted && self.could_deliver(queue, priority_min, &messages) {
+        let could_go_on = || {
+            self.could_deliver(queue, priority_min, &messages) && !self.has_uncovered(queue, grant, &messages)
+        };
+        if count > wanted || count < wanted && could_go_on() {
             self.objections
                 .push(format!("a receive for {wanted} messages took {count}"));
         }
-        if let Some(grant) = grant.filter(|grant| grant.debt_us > 0 && count > 0) {
-            let busy_until = &mut self.job_queues.entry(queue.queue_id()).or_default().busy_until;
-            *busy_until = LeaseTime(self.now.lease.0 + grant.debt_us).max(*busy_until);
-        }
+        self.close_receive(queue, grant, &messages)?;
         let is_kept = messages
             .iter()
             .any(|leased| self.stops.contains_key(&leased.receipt.position.lane));
@@ -187,7 +187,7 @@ impl MessageModel {
         if self.could_deliver(queue, first.priority() + 1, batch) {
             return Err("overtake a higher priority");
         }
-        self.take_tokens(queue, &group, positions.len());
+        self.take_tokens(queue, &group, positions)?;
         for &position in positions {
             let at = self.find(queue, position);
             let at = at.filter(|at| self.may_deliver(queue, &self.messages[*at], batch));
@@ -209,6 +209,7 @@ impl MessageModel {
                 first_received: message.first_received,
             });
             self.deliver_signal(position);
+            self.set_charged(position, None);
         }
         Ok(())
     }
@@ -218,6 +219,7 @@ impl MessageModel {
             && self.of(queue).any(|message| {
                 message.priority() >= priority_min
                     && self.may_deliver(queue, message, batch)
+                    && !self.starts_saving(queue, &message.group)
                     && self.key_room(queue, &message.group) > 0
             })
     }

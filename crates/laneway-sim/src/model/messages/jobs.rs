@@ -1,6 +1,6 @@
 //! Job controls: due times, unique keys, expiry, priorities and limits.
 
-use laneway_core::ids::{MessageId, Offset, QueueId};
+use laneway_core::ids::{MessageId, Offset, QueueId, Slot};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, InFlight, Visible};
 use laneway_core::messages::controls::{
     ControlItem, ControlOp, ControlState, FencingToken, Grant, MovedKey, OnDuplicate, PurgeWaiting,
@@ -8,12 +8,13 @@ use laneway_core::messages::controls::{
 };
 use laneway_core::messages::jobs::{JobEnd, Keep};
 use laneway_core::messages::limits::Limit;
-use laneway_core::messages::workflows::{NewJob, WorkflowId};
+use laneway_core::messages::workflows::NewJob;
 use laneway_core::messages::{
     DeliveryState, ExpiredPrefix, Flag, LaneName, MessageReply, Position, Queue, Rejection, Sent, uuid_v7,
 };
 use laneway_core::time::{LeaseTime, WallTime};
 
+use super::costs::bucket_key;
 use super::records::Record;
 use super::{Message, MessageModel, hidden_for};
 
@@ -136,11 +137,20 @@ impl MessageModel {
             ControlOp::GiveBack(settle, which) => return Ok(self.give_back(queue, &settle, which)),
             ControlOp::SettleWith(settlement) => return Ok(self.settle_with(queue, &settlement)),
             ControlOp::RestoreJobs(jobs) => jobs.into_iter().for_each(|job| self.restore_job(queue, job)),
+            ControlOp::Debt(grant) if self.allows(queue, Some(grant)) => {
+                self.raise_debt(queue, grant.debt_us)
+            }
+            ControlOp::Debt(_) => return Err(Rejection::Outdated),
             ControlOp::Fence(token) => self.raise_fence(queue, token),
-            ControlOp::Sleep(sleeps) => return Ok(self.sleep_all(queue, &sleeps)),
+            ControlOp::Sleep(sleeps) => {
+                return Ok(self.sleep_all(queue, sleeps.into_iter().map(|it| (it, Vec::new())).collect()));
+            }
+            ControlOp::Wait(sleeps) => return Ok(self.sleep_all(queue, sleeps)),
+            ControlOp::WakeNamed(wake) => return Ok(MessageReply::Woken(self.wake_named(queue, &wake))),
             ControlOp::Wake(job, signal) => return Ok(self.wake(queue, job, signal)),
             ControlOp::Append(appends) => return Ok(self.append_entries(queue, &appends)),
-            ControlOp::ForgetMemos(job) => return Ok(self.forget_memos(job)),
+            ControlOp::ForgetMemos(job) => return Ok(self.forget(job, false)),
+            ControlOp::ForgetLists(job) => return Ok(self.forget(job, true)),
             ControlOp::StoreLogs(logs) => return Ok(self.store_logs(queue, &logs)),
             ControlOp::PurgeWaiting(step) => return Ok(self.purge_waiting(queue, step, None)),
             ControlOp::PurgeGroup(step, group) => return Ok(self.purge_waiting(queue, step, Some(&group))),
@@ -239,16 +249,23 @@ impl MessageModel {
             ..Job::default()
         };
         let mut replaces = false;
+        let latest_due = |first: WallTime| match item.unique {
+            Some(OnDuplicate::ReplaceWithin(seconds)) => first.plus_seconds(seconds.into()),
+            _ => NEVER,
+        };
         if let Some(latest) = self.holders(id, job.unique).max_by_key(|it| it.job.is_successor) {
             if item.unique == Some(OnDuplicate::Ignore) {
                 return duplicate(latest.position.offset, latest.job.sent);
             }
-            if latest.is_idle() {
+            if latest.is_idle() && (latest.job.is_successor || now < latest_due(latest.job.sent)) {
                 (job.tag, job.sent, replaces) = (latest.job.tag, latest.job.sent, true);
                 let replaced = latest.position;
                 self.remove(id, JobEnd::Cancelled, |message| message.position == replaced);
             }
             job.is_successor = self.holders(id, job.unique).next().is_some();
+        }
+        if item.due.is_some() {
+            job.due = job.due.min(latest_due(job.sent).max(now));
         }
         let mut state = hidden_for(self.now.lease, delay);
         if item.due.is_some() || job.is_successor {
@@ -268,9 +285,15 @@ impl MessageModel {
         }
     }
 
-    /// Stores the message of a workflow's job. It has no due time until its step starts.
-    pub(super) fn send_member(&mut self, id: WorkflowId, new: &NewJob, due: Option<WallTime>) -> Position {
-        let (slot, tenant) = (id.slot(), self.workflows[&id].plan.group.as_deref());
+    /// Stores the message of a child or of a workflow's job, which has no due time until its step starts.
+    pub(super) fn send_job(
+        &mut self,
+        slot: Slot,
+        tenant: Option<&str>,
+        new: &NewJob,
+        due: Option<WallTime>,
+        ttl_ms: Option<u64>,
+    ) -> Position {
         let (due, now) = (due.unwrap_or(NEVER), self.now.wall);
         let (group, state) = match due <= now {
             true => (lane_group(new.priority, tenant.unwrap_or_default()), Visible),
@@ -286,12 +309,13 @@ impl MessageModel {
             state,
             None,
         );
-        let tag = (state == SCHEDULED).then(|| tag(now, new.seed));
+        let tag = (state == SCHEDULED || ttl_ms.is_some()).then(|| tag(now, new.seed));
         self.set_job(
             position,
             Job {
                 tag,
                 due,
+                ttl_ms,
                 ..Job::default()
             },
         );
@@ -447,7 +471,8 @@ impl MessageModel {
         if key.is_empty() {
             return u64::MAX;
         }
-        if queue.group_pause(key).is_some() {
+        let bucket = self.buckets.get(&bucket_key(queue, group));
+        if queue.group_pause(key).is_some() || bucket.is_some_and(|(_, until)| self.now.lease < *until) {
             return 0;
         }
         let limit = limit_of(queue, key);
@@ -464,27 +489,9 @@ impl MessageModel {
         room.into_iter().chain(tokens).min().unwrap_or(u64::MAX)
     }
 
-    fn key_debt_us(&self, queue: &Queue, group: &LaneName) -> u64 {
-        let key = (
-            queue.queue_id(),
-            group.slot,
-            group.priority_and_key().1.to_owned(),
-        );
-        let full_at = self.buckets.get(&key);
-        full_at.map_or(0, |time| time.0.saturating_sub(self.now.lease.0))
-    }
-
-    pub(super) fn take_tokens(&mut self, queue: &Queue, group: &LaneName, tokens: usize) {
-        if let Some(rate) = limit_of(queue, group.priority_and_key().1).rate {
-            let tokens = u32::try_from(tokens).expect("at most one batch");
-            let full_at = LeaseTime(self.now.lease.0 + rate.spend(self.key_debt_us(queue, group), tokens));
-            let key = (
-                queue.queue_id(),
-                group.slot,
-                group.priority_and_key().1.to_owned(),
-            );
-            self.buckets.insert(key, full_at);
-        }
+    pub(super) fn key_debt_us(&self, queue: &Queue, group: &LaneName) -> u64 {
+        let bucket = self.buckets.get(&bucket_key(queue, group));
+        bucket.map_or(0, |(full_at, _)| full_at.0.saturating_sub(self.now.lease.0))
     }
 }
 

@@ -7,7 +7,7 @@ use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset, Slot};
 use laneway_core::messages::controls::Unchanged;
 use laneway_core::messages::jobs::{
-    Append, AppendError, JobId, JobLists, ListKind, MEMOS_MAX, NewRecordPack, OUTPUT_BYTES_MAX, PackSource,
+    Append, AppendError, EARLY_MEMOS_MAX, JobId, JobLists, ListKind, NewRecordPack, OUTPUT_BYTES_MAX, PackSource,
 };
 use laneway_core::messages::{MessageReply, Queue};
 use laneway_core::partition::PartitionMachine;
@@ -32,13 +32,15 @@ impl MessageModel {
         self.check_receipt(queue, append.receipt)
             .map_err(AppendError::Receipt)?;
         let id = self.open_job(append.receipt.position).ok_or(AppendError::NoJob)?;
+        let (is_raised, has_room) = (self.keeps_jobs, self.has_room_for_keys(id, append.count as usize));
         let lists = &mut self.record_mut(id).lists;
         let emitted = length(&lists[ListKind::Output as usize]);
         let list = &mut lists[append.kind as usize];
         let bytes: u64 = list.iter().map(|(_, block)| u64::from(block.bytes)).sum();
         let fits = match append.kind {
             ListKind::Output => bytes + u64::from(append.block.bytes) <= OUTPUT_BYTES_MAX,
-            ListKind::Memos => length(list) + append.count <= MEMOS_MAX,
+            ListKind::Memos if is_raised => has_room,
+            ListKind::Memos => length(list) + append.count <= EARLY_MEMOS_MAX,
         };
         match length(list) {
             stored if append.at + append.count <= stored => {}
@@ -65,12 +67,19 @@ impl MessageModel {
         }
     }
 
-    pub(super) fn forget_memos(&mut self, id: JobId) -> MessageReply {
+    pub(super) fn forget(&mut self, id: JobId, with_output: bool) -> MessageReply {
         match self.records.get_mut(&id) {
             Some(record) if record.row.end.is_none() => {
                 return MessageReply::Changed(vec![Err(Unchanged::InFlight)]);
             }
-            Some(record) => record.lists[ListKind::Memos as usize].clear(),
+            Some(record) => {
+                record.lists[ListKind::Memos as usize].clear();
+                record.waits.clear();
+                if with_output {
+                    record.lists = Lists::default();
+                }
+                record.forget_children();
+            }
             None => {}
         }
         MessageReply::Changed(vec![Ok(self.now.wall)])

@@ -1,6 +1,8 @@
 //! Runs the engine and the model side by side.
 
+mod children;
 mod packs;
+mod waits;
 mod workflows;
 
 use std::collections::BTreeMap;
@@ -10,6 +12,7 @@ use laneway_core::command::{Block, Bundle, Command, DeleteQueue, FinishBundle, P
 use laneway_core::controls::ControlCommand;
 use laneway_core::history::{HistoryCommand, HistoryKey};
 use laneway_core::ids::{BundleId, Offset, PartitionId};
+use laneway_core::messages::Rejection as MessageRejection;
 use laneway_core::messages::controls::ControlOp;
 use laneway_core::messages::jobs::{
     JobFilter, JobId, JobLists, Located, PackFrame, PackId, PastAttempts, Signal,
@@ -298,12 +301,25 @@ impl Lockstep {
                 ),
             ..
         } = command
-            && let Reply::Messages(MessageReply::Received(received)) = &outcome.reply
         {
-            choices
-                .received
-                .extend(received.messages.iter().map(|leased| leased.receipt.position));
+            match &outcome.reply {
+                Reply::Messages(MessageReply::Received(received)) => {
+                    choices
+                        .received
+                        .extend(received.messages.iter().map(|leased| leased.receipt.position));
+                }
+                Reply::Messages(MessageReply::Rejected(MessageRejection::NeedsTokens(cost))) => {
+                    choices.need = Some(*cost)
+                }
+                _ => return choices,
+            }
             for message in self.model.messages.iter().filter(|it| it.queue == *queue) {
+                if self.model.cost(message.position) > 1
+                    && let Some(until) = self.machine.messages().key_blocked_until(message.position.lane)
+                    && until > self.model.now.lease
+                {
+                    choices.saving.push((message.group.clone(), until));
+                }
                 let found = self.machine.messages().message_at(*queue, message.position);
                 if message.state == DeliveryState::Visible
                     && found.is_none_or(|found| found.state() == DeliveryState::Exhausted)
@@ -328,6 +344,7 @@ impl Lockstep {
             .try_for_each(|queue| self.compare_queue(queue).and_then(|()| self.compare_jobs(queue)))?;
         for id in self.model.records.keys() {
             self.compare_record(*id)?;
+            self.compare_children(*id)?;
         }
         self.lists.compare(&self.machine, &self.model)?;
         self.compare_listing()?;
@@ -378,7 +395,9 @@ impl Lockstep {
             view.record
                 .join_attempts(self.attempts.get(&id).cloned().unwrap_or_default());
             let log = view.record.values()[2].filter(|_| expected.log.is_some());
-            let spec = view.record.details.take().map(|details| details.spec);
+            let mut spec = view.record.details.take().map(|details| details.spec);
+            spec.iter_mut().for_each(|spec| drop(std::mem::take(&mut spec.waits)));
+            self.compare_waits(id)?;
             same("what the sender asked for", &spec, &expected.spec)?;
             let lane = value_lane(id.slot());
             let offsets = [view.record.progress.take(), view.record.result.take()];

@@ -32,12 +32,15 @@ impl MessageModel {
                 ControlOp::ReceiveRetries(receive, grant, worker, lanes)
             }
         };
-        let reply = self.run_job(queue, operation)?;
+        let reply = match self.run_job(queue, operation) {
+            reply @ (Ok(_) | Err(Rejection::NeedsTokens(_))) => reply,
+            Err(rejection) => return Err(rejection),
+        };
         for message in &mut self.messages {
             message.was_passed_over |=
                 message.queue == queue.queue_id() && message.state == DeliveryState::Visible;
         }
-        Ok(reply)
+        reply
     }
 
     /// Says which message the first of the batch must not have overtaken.

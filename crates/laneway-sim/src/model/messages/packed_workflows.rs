@@ -36,7 +36,7 @@ impl MessageModel {
                 WorkflowState::Succeeded => WorkflowReply::Refused(WorkflowRefusal::Succeeded),
                 _ => WorkflowReply::Cancelled,
             }),
-            WorkflowCommand::CancelJob(_) => None,
+            WorkflowCommand::CancelJob(_) | WorkflowCommand::SendChildren(_) => None,
         }
     }
 

@@ -24,6 +24,7 @@ impl MessageModel {
                     self.log(queue, receipt, Some((replaces, block)))
                 }
                 SettlePart::LogLeftOut(receipt) => self.log(queue, receipt, None),
+                SettlePart::Charge(receipt, charge) => _ = self.charge(queue, receipt, charge),
                 SettlePart::Details(..) => {}
             }
         }

@@ -5,8 +5,8 @@ use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
 use laneway_core::messages::controls::REASON_EXPIRED;
 use laneway_core::messages::jobs::{
-    DeleteRecords, EditedReplay, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, KEEP_SECONDS_DEFAULT,
-    ListKind, NewLog, RecordKind, RestoredJob,
+    Bond, DeleteRecords, EditedReplay, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, KEEP_SECONDS_DEFAULT,
+    NewLog, RecordKind, RestoredJob,
 };
 use laneway_core::messages::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::{
@@ -17,6 +17,7 @@ use laneway_core::time::WallTime;
 
 use super::lists::Lists;
 use super::sleep::Sleeper;
+use super::waits::Waits;
 use super::{Message, MessageModel};
 
 #[derive(Clone, Debug)]
@@ -36,6 +37,7 @@ pub(super) struct Record {
     pub(super) expires: Option<WallTime>,
     pub(super) sleep: Sleeper,
     pub(super) lists: Lists,
+    pub(super) waits: Waits,
 }
 
 impl Record {
@@ -71,6 +73,7 @@ impl Record {
             expires: None,
             sleep: Sleeper::default(),
             lists: Lists::default(),
+            waits: Waits::new(),
         }
     }
 
@@ -104,6 +107,7 @@ impl MessageModel {
             Some(chosen) => JobId::of_chosen(&row.project, chosen).in_slot(slot),
             None => JobId::of(slot, row.queue, row.message),
         };
+        record.replace(self.records.get(&id));
         self.records.insert(id, record);
     }
 
@@ -185,10 +189,15 @@ impl MessageModel {
             return;
         };
         let message = self.index_of(from).map(|at| self.messages[at].clone());
+        let replayed = self.keeps_jobs.then_some(self.now.wall);
         let record = self.record_mut(id);
         record.row.start = JobStart::default();
         record.sleep.receives = None;
         message.inspect(|message| record.count_attempts(message));
+        if record.row.end.is_some() {
+            record.set_bond(Bond::Replayed);
+            record.spec.iter_mut().for_each(|spec| spec.replayed = replayed);
+        }
         (record.row.position, record.row.end, record.unswept) = (Some(to), None, None);
         if record.phase() == Some(Phase::Parked) {
             record.set_phase(Phase::Started);
@@ -302,6 +311,7 @@ impl MessageModel {
                     let has_message = |it: &Record| it.row.position.is_some() && it.unswept.is_none();
                     let row = self
                         .view(job)
+                        .filter(|_| self.records[&job].holder().is_none())
                         .filter(|_| !(self.keeps_jobs && has_message(&self.records[&job])))
                         .map(|(_, row)| row)
                         .filter(|row| row.member.is_none() && !self.records[&job].is_on_disk);
@@ -352,7 +362,9 @@ impl MessageModel {
             .filter(|it| it.row.end.is_none())
         {
             record.progress = None;
-            record.lists[ListKind::Memos as usize].clear();
+            record.forget_children();
+            record.lists = Lists::default();
+            record.waits.clear();
             if let Some(spec) = &mut record.spec {
                 (spec.is_truncated, record.log) = (edit.is_truncated, Some(edit.arguments));
             }
@@ -364,7 +376,8 @@ impl MessageModel {
     pub(super) fn job(&self, id: JobId) -> Option<&Record> {
         self.records
             .get(&id)
-            .filter(|Record { row, expires, .. }| match (row.member, row.end) {
+            .filter(|record @ Record { row, expires, .. }| match (row.member, row.end) {
+                _ if record.holder().is_some() => true,
                 _ if self.keeps_jobs && row.position.is_some() => true,
                 _ if expires.is_some() => Some(self.now.wall) < *expires,
                 (Some(member), _) => self.workflow(member.workflow).is_some(),

@@ -2,7 +2,7 @@
 
 use laneway_core::command::Block;
 use laneway_core::messages::controls::{Due, Requeue, RequeueTo, Unchanged};
-use laneway_core::messages::jobs::{JobId, Sleep, SleepError};
+use laneway_core::messages::jobs::{JobId, NewWait, Sleep, SleepError};
 use laneway_core::messages::workflows::Phase;
 use laneway_core::messages::{DeliveryState, MessageReply, Position, Queue};
 
@@ -19,8 +19,8 @@ pub(super) struct Sleeper {
 }
 
 impl MessageModel {
-    pub(super) fn sleep_all(&mut self, queue: &Queue, sleeps: &[Sleep]) -> MessageReply {
-        MessageReply::Slept(sleeps.iter().map(|sleep| self.sleep(queue, *sleep)).collect())
+    pub(super) fn sleep_all(&mut self, queue: &Queue, sleeps: Vec<(Sleep, Vec<NewWait>)>) -> MessageReply {
+        MessageReply::Slept(sleeps.iter().map(|(sleep, waits)| self.sleep(queue, *sleep, waits)).collect())
     }
 
     fn sleep(
@@ -31,6 +31,7 @@ impl MessageModel {
             seconds,
             copy,
         }: Sleep,
+        waits: &[NewWait],
     ) -> Result<(), SleepError> {
         let is_repeat = self
             .sleeps
@@ -43,12 +44,15 @@ impl MessageModel {
         let id = self.open_job(receipt.position).ok_or(SleepError::Unsupported)?;
         let at = self.index_of(receipt.position).expect("the receipt is live");
         let awaits_step = matches!(self.records[&id].phase(), Some(Phase::Held(_)));
-        let message = &mut self.messages[at];
+        let message = &self.messages[at];
         if queue.is_fifo() || message.group.source.is_some() || awaits_step {
             return Err(SleepError::Unsupported);
         }
         let copy = copy.filter(|_| message.state != DeliveryState::PREPARED);
         let copy = copy.ok_or(SleepError::Retry)?;
+        let (ends, now) = (self.await_keys(id, waits)?, self.now.wall);
+        let due = ends.into_iter().fold(now.plus_seconds(seconds.into()), Ord::min);
+        let message = &mut self.messages[at];
         message.state = DeliveryState::Visible;
         message.receives -= 1;
         let receives = Some(message.receives);
@@ -63,7 +67,7 @@ impl MessageModel {
             from: receipt.position,
             tag: copy.tag,
             sent: copy.sent,
-            to: RequeueTo::Later(Due::AfterSeconds(sleeper.unseen.map_or(seconds, |_| 0))),
+            to: RequeueTo::Later(Due::At(sleeper.unseen.map_or(due, |_| now))),
             block: copy.block,
         };
         self.requeue(queue, requeue).expect("the message is visible");
@@ -108,6 +112,7 @@ impl MessageModel {
         if let Some(id) = self.open_job(position) {
             let sleeper = &mut self.record_mut(id).sleep;
             sleeper.signal = sleeper.unseen.take().or(sleeper.signal);
+            self.time_out_waits(id);
         }
     }
 }

@@ -15,7 +15,7 @@ use laneway_core::time::WallTime;
 use super::MessageModel;
 use super::records::Record;
 
-fn refused(why: WorkflowRefusal) -> MessageReply {
+pub(super) fn refused(why: WorkflowRefusal) -> MessageReply {
     MessageReply::Workflow(WorkflowReply::Refused(why))
 }
 
@@ -58,6 +58,7 @@ impl MessageModel {
             WorkflowCommand::Add(id, receipt, new) => self.add(id, receipt, &new, &[]),
             WorkflowCommand::AddDetailed(id, receipt, new, options) => self.add(id, receipt, &new, &options),
             WorkflowCommand::CancelJob(id) => self.cancel_job(id).map_err(MessageReply::Rejected),
+            WorkflowCommand::SendChildren(new) => self.send_children(&new),
             WorkflowCommand::Cancel(id) => match self.workflow(id).map(|it| it.state) {
                 None => Err(refused(WorkflowRefusal::NotFound)),
                 Some(WorkflowState::Succeeded) => Err(refused(WorkflowRefusal::Succeeded)),
@@ -176,11 +177,15 @@ impl MessageModel {
         {
             return Err(refused(WorkflowRefusal::Invalid));
         }
+        self.check_job_queues(&plan.project, new)
+    }
+
+    pub(super) fn check_job_queues(&self, project: &str, new: &NewJobs) -> Result<(), MessageReply> {
         for id in new.jobs.iter().map(|job| job.queue).collect::<BTreeSet<_>>() {
             return Err(match self.queues.get(&id) {
                 None => MessageReply::Rejected(Rejection::QueueGone),
                 Some(queue) if queue.version > new.version => MessageReply::Rejected(Rejection::Outdated),
-                Some(it) if it.is_fifo() || it.single_slot || it.project != plan.project => {
+                Some(it) if it.is_fifo() || it.single_slot || it.project != project => {
                     refused(WorkflowRefusal::Invalid)
                 }
                 Some(_) => continue,
@@ -208,7 +213,9 @@ impl MessageModel {
         workflow.jobs += 1;
         let delay = job.delay_seconds.unwrap_or(queue.settings.delay_seconds);
         let due = (state == StepState::Running).then(|| started.plus_seconds(delay.into()));
-        let mut record = Record::new(&queue, self.send_member(id, job, due), now, job.seed);
+        let tenant = self.workflows[&id].plan.group.clone();
+        let position = self.send_job(id.slot(), tenant.as_deref(), job, due, None);
+        let mut record = Record::new(&queue, position, now, job.seed);
         record.row.member = Some(Member {
             workflow: id,
             step: job.step,
@@ -279,6 +286,7 @@ impl MessageModel {
                 self.workflows.remove(&id);
             }
         }
+        self.follow_parents();
     }
 
     /// Starts, skips or ends one step, and returns whether there was one.

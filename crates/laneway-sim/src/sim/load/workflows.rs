@@ -1,11 +1,14 @@
 //! The workload of jobs with results and of workflows. Each workflow is a step of several jobs, one of which
 //! adds more, and then a join if they all succeed, or else an alert.
 
+mod children;
+mod costs;
 mod filters;
 mod outcomes;
 mod output;
 mod sleep;
 mod tenants;
+mod waits;
 
 use std::cell::{Cell, RefCell};
 use std::future::pending;
@@ -53,8 +56,15 @@ pub(super) async fn run(connect: impl Fn() -> Client) {
     let checks = try_join5(
         run_queue(&connect, false),
         run_queue(&connect, true),
-        Box::pin(sleep::run(connect(), connect())),
-        Box::pin(tenants::run(&connect)),
+        Box::pin(try_join3(
+            Box::pin(sleep::run(connect(), connect())),
+            Box::pin(children::run(&connect)),
+            Box::pin(waits::run(&connect)),
+        )),
+        Box::pin(futures_util::future::try_join(
+            tenants::run(&connect),
+            Box::pin(costs::run(connect())),
+        )),
         Box::pin(try_join3(
             filters::run(connect()),
             outcomes::run(connect()),

@@ -15,7 +15,8 @@ impl Generator {
         let queue = self.pick(&[self.queues[1], self.queues[1], self.queues[2]]);
         let operation = match self.rng.random_range(0..100) {
             0..25 => self.draw_appends(),
-            25..30 => ControlOp::ForgetMemos(self.jobs.iter().copied().choose(&mut self.rng)?),
+            25..29 => ControlOp::ForgetMemos(self.jobs.iter().copied().choose(&mut self.rng)?),
+            29 => ControlOp::ForgetLists(self.jobs.iter().copied().choose(&mut self.rng)?),
             30..50 => return self.draw_sleep(),
             _ => return None,
         };

@@ -252,7 +252,7 @@ impl Generator {
         keeps.collect()
     }
 
-    fn options(&mut self) -> JobOptions {
+    pub(super) fn options(&mut self) -> JobOptions {
         let mut spec = JobSpec {
             group: self.pick(&[None, Some("a"), Some("b")]).map(Into::into),
             ..JobSpec::default()
@@ -342,7 +342,7 @@ impl Generator {
         let attempts = due.dead.iter().filter_map(|(id, record)| {
             Some(NewAttempts {
                 id: *id,
-                ended: record.end?.0,
+                ended: record.idle_from()?,
                 receives: record.attempts,
                 block: Block::default(),
             })
@@ -390,6 +390,8 @@ impl Generator {
             }
             seen.extend((record.start.returns > 0).then(|| "job given back".to_owned()));
             seen.extend(super::sleep::cases(&record, tables.job_record(*id).is_none()));
+            seen.extend(super::waits::cases(&tables.stored_job(*id).unwrap(), tables.job_record(*id).is_none()));
+            seen.extend(super::children::cases(&record, tables.job_record(*id).is_none()));
             seen.extend(record.result.map(|_| "job result".to_owned()));
             seen.extend(record.progress.map(|_| "job progress".to_owned()));
             if let Some(member) = record.member

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::keys_of;
 use crate::ids::{LaneId, QueueId};
 use crate::messages::controls::{KeyRate, SlotKey};
-use crate::messages::limits::Limit;
+use crate::messages::limits::{Limit, Rate};
 use crate::messages::{MessageKey, MessageLane, Position, Queue};
 use crate::partition::messages::index::{PageSummary, rekey, set_member};
 use crate::partition::messages::{Engine, MessageTables};
@@ -42,6 +42,20 @@ pub(in crate::partition::messages) struct KeyIndex {
     pub(super) held_by_in_flight: BTreeSet<LaneId>,
     /// Lanes that would be ready but for their key's pause.
     pub(super) held_by_pause: BTreeSet<LaneId>,
+}
+
+/// A key's rate as it is now.
+#[derive(Clone, Copy)]
+pub(in crate::partition::messages) struct KeyBucket {
+    key: SlotKey,
+    pub(in crate::partition::messages) rate: Rate,
+    pub(in crate::partition::messages) debt_us: u64,
+}
+
+impl KeyBucket {
+    pub(in crate::partition::messages) fn with_debt(self, debt_us: u64) -> Self {
+        Self { debt_us, ..self }
+    }
 }
 
 /// `None` for messages without a key, which no per-key limit binds.
@@ -191,6 +205,21 @@ impl MessageTables {
         row.map_or(0, |row| row.busy_until.0.saturating_sub(now.0))
     }
 
+    /// `None` unless the lane's key has a rate.
+    pub(in crate::partition::messages) fn key_bucket(&self, id: LaneId, now: LeaseTime) -> Option<KeyBucket> {
+        let (index, key) = self.limited_key(id)?;
+        Some(KeyBucket {
+            key,
+            rate: index.limit_of(key).rate?,
+            debt_us: self.key_debt_us(key, now),
+        })
+    }
+
+    /// Until when its key's rate blocks a live lane.
+    pub fn key_blocked_until(&self, id: LaneId) -> Option<LeaseTime> {
+        self.key_rates.get(&key_of(self.live_lane(id)?)?)?.blocked_until
+    }
+
     /// Updates whether a limit holds back a lane that has a message to deliver, and returns whether it is
     /// ready.
     pub(in crate::partition::messages) fn classify_key(&mut self, id: LaneId, has_message: bool) -> bool {
@@ -237,22 +266,14 @@ impl Engine<'_> {
         }
     }
 
-    /// Takes tokens from the key of a lane.
-    pub(in crate::partition::messages) fn charge_key(&mut self, id: LaneId, messages: usize) {
-        let Some((index, key)) = self.tables.limited_key(id) else {
-            return;
-        };
-        let Some(rate) = index.limit_of(key).rate.filter(|_| messages > 0) else {
-            return;
-        };
-        let now = self.now.lease;
-        let tokens = u32::try_from(messages).expect("at most one batch");
-        let debt_us = rate.spend(self.tables.key_debt_us(key, now), tokens);
+    /// Blocks the key until its bucket covers a job of `next_cost`.
+    pub(in crate::partition::messages) fn store_bucket(&mut self, bucket: KeyBucket, next_cost: u32) {
+        let (now, wait_us) = (self.now.lease, bucket.rate.wait_for_us(bucket.debt_us, next_cost));
         let row = KeyRate {
-            busy_until: LeaseTime(now.0 + debt_us),
-            blocked_until: (rate.available(debt_us) == 0).then(|| LeaseTime(now.0 + rate.wait_us(debt_us))),
+            busy_until: LeaseTime(now.0 + bucket.debt_us),
+            blocked_until: (wait_us > 0).then_some(LeaseTime(now.0 + wait_us)),
         };
-        self.set_key_rate(key, Some(row));
+        self.set_key_rate(bucket.key, Some(row));
     }
 
     pub(in crate::partition::messages) fn pass_key_deadlines(&mut self) {

@@ -22,6 +22,16 @@ fn tag(sent: WallTime, seed: u128) -> u64 {
     id_tag(MessageId(uuid_v7(sent, seed)))
 }
 
+impl ControlItem {
+    /// The end of its longest wait, if the first message with its unique key was sent at `first`.
+    fn latest_due(&self, first: WallTime) -> Option<WallTime> {
+        let Some(OnDuplicate::ReplaceWithin(seconds)) = self.unique else {
+            return None;
+        };
+        Some(first.plus_seconds(seconds.into()))
+    }
+}
+
 impl Engine<'_> {
     pub(super) fn send_controlled(
         &mut self,
@@ -141,16 +151,22 @@ impl Engine<'_> {
         assert!(holders.len() <= 2, "{holders:?} have one unique key");
         let mut is_replacement = false;
         if let Some(&(position, last)) = holders.iter().max_by_key(|(_, row)| row.follows) {
-            if item.unique != Some(OnDuplicate::Replace) {
+            if item.unique == Some(OnDuplicate::Ignore) {
                 return sent(position.offset, last.sent, true);
             }
-            is_replacement = self.tables.idle_message(queue, position).is_ok();
+            // After its longest wait a message keeps its place, or a backlog would still postpone it for ever.
+            let is_overdue =
+                !last.follows && item.latest_due(last.sent).is_some_and(|due| due <= self.now.wall);
+            is_replacement = !is_overdue && self.tables.idle_message(queue, position).is_ok();
             if is_replacement {
                 self.take_controls(position);
                 self.edit_messages(&[position], |_, record| record.state = DeliveryState::Done);
                 (row.tag, row.sent) = (last.tag, last.sent);
             }
             row.follows = holders.len() > usize::from(is_replacement);
+        }
+        if let Some(latest) = item.latest_due(row.sent).filter(|_| item.due.is_some()) {
+            row.due = row.due.min(latest).max(self.now.wall);
         }
         if row.follows {
             SCHEDULED_GROUP.clone_into(&mut lane.group);

@@ -60,6 +60,7 @@ impl JobRecord {
         let number = self.last_attempt_number().saturating_add(1);
         let is_full = self.attempts_kept() >= count(ATTEMPTS_KEPT);
         let Some(details) = &mut self.details else { return };
+        details.spec.cost.charged = None;
         if details
             .attempts
             .last()
@@ -118,6 +119,7 @@ impl Engine<'_> {
             );
             self.edit_start(id, |start| start.is_pending = is_pending);
             self.deliver_signal(id);
+            self.time_out_waits(id);
             self.effects.push(Effect::JobChanged(id.0));
         }
     }
@@ -135,9 +137,9 @@ impl Engine<'_> {
     }
 
     /// Like [`Self::undo_attempt`], but the timeline keeps the run.
-    pub(super) fn interrupt_attempt(&mut self, queue: QueueId, position: Position) {
+    pub(super) fn interrupt_attempt(&mut self, queue: QueueId, position: Position, end: AttemptEnd) {
         if let Some(id) = self.tables.job_id_at(queue, position) {
-            let end = Some((self.now.wall, AttemptEnd::Released));
+            let end = Some((self.now.wall, end));
             self.edit_attempts(id, |record| {
                 if let Some(last) = record.last_attempt_mut() {
                     last.end = end;

@@ -90,7 +90,7 @@ impl MessageTables {
             true => is_retired(),
             false => record.expires().is_none_or(|expires| now < expires),
         };
-        may_go && record.member.is_none() && is_old_enough(ended, age_seconds, now)
+        may_go && !record.is_held_by_others() && is_old_enough(ended, age_seconds, now)
     }
 }
 

@@ -67,6 +67,9 @@ impl Engine<'_> {
                 counters.adjust(queue, end.map(|(_, end)| end), 1, exists);
             }
             self.edit_pack(place.number, |pack| pack.replace(place.at, &record));
+            if record.family().is_some() {
+                self.tables.classify_family(id);
+            }
         } else {
             self.edit_record(id, |woken| *woken = record);
         }
@@ -74,8 +77,8 @@ impl Engine<'_> {
 
     fn store_attempts(&mut self, new: &NewAttempts) {
         let is_unchanged = self.tables.records.get(&new.id).is_some_and(|record| {
-            record.is_packable_dead_letter()
-                && record.end.is_some_and(|(ended, _)| ended == new.ended)
+            record.fits_pack_without_attempts()
+                && record.idle_from() == Some(new.ended)
                 && record.attempts == new.receives
         });
         if !is_unchanged {

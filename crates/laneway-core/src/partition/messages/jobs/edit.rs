@@ -22,6 +22,7 @@ impl Engine<'_> {
         if let Some(id) = dead_job.filter(|id| is_open(self, *id)) {
             self.replace_arguments(id, edit);
             self.clear_memos(id);
+            self.remove_lists(id);
         }
         Ok(reply)
     }

@@ -91,6 +91,7 @@ pub(crate) fn adjust<K: Ord>(counters: &mut BTreeMap<K, u64>, key: K, amount: u6
 impl Index {
     pub(super) fn set_job(&mut self, id: JobId, record: &JobRecord, pages: &Pages, exists: bool) {
         self.steps.set_job(id, record, pages, exists);
+        self.children.set_job(id, record, exists);
         if let Some(position) = record.position {
             set_entry(&mut self.jobs.by_position, position, id, exists);
         }
@@ -181,6 +182,9 @@ impl MessageTables {
             self.index.jobs.set_record_pack(*id, pack, true);
         }
         self.index_dormant()?;
+        for id in self.index.children.parents() {
+            self.classify_family(id);
+        }
         let mut steps = Vec::new();
         for (id, workflow) in &self.workflows {
             self.index.set_workflow(*id, workflow, true);
@@ -212,6 +216,7 @@ impl MessageTables {
         };
         record.position.map_or_else(|| record.end.is_some(), has_message)
             && record.member.is_none_or(has_step)
+            && record.parent().is_none_or(|it| it.id.slot() == id.slot() && it.index < it.count)
             && (record.end.is_none() || record.start == JobStart::default())
             && record.sleep_state().saved_receives.is_none_or(|receives| {
                 let lane = record.position.and_then(|at| self.lanes.get(&at.lane));

@@ -4,7 +4,7 @@ use crate::command::Block;
 use crate::ids::{MessageId, QueueId, Slot};
 use crate::messages::controls::{ControlOp, Controls};
 use crate::messages::forms::{receive_op, settle_op};
-use crate::messages::jobs::{JobDetails, JobEnd, JobId, JobOptions, JobRecord, JobStart, Keep, RECORDS_MAX};
+use crate::messages::jobs::{Bond, JobDetails, JobEnd, JobId, JobOptions, JobRecord, JobStart, Keep, RECORDS_MAX};
 use crate::messages::workflows::Phase;
 use crate::messages::{Delivery, Operation, Position, Rejection, uuid_v7};
 use crate::partition::messages::{Engine, MessageTables};
@@ -129,7 +129,9 @@ impl Engine<'_> {
         };
         let chosen = self.tables.chosen_id(queue, slot, keep);
         let id = chosen.unwrap_or_else(|| JobId::of(slot, queue, record.message));
-        match self.tables.stored_job(id).map(|old| old.member) {
+        let old = self.tables.stored_job(id);
+        let family = old.as_ref().and_then(|old| old.family_of_replacement(&record));
+        match old.map(|old| old.member) {
             Some(Some(_)) => return,
             Some(None) => self.remove_record(id),
             None => self.remove_legacy_job(id),
@@ -138,6 +140,9 @@ impl Engine<'_> {
         record.details = keep
             .options()
             .map(|options| self.new_details(slot, options, row.due));
+        if let Some(details) = &mut record.details {
+            details.spec.family = family;
+        }
         self.insert_record(id, record);
     }
 
@@ -149,6 +154,7 @@ impl Engine<'_> {
             .member
             .map(|member| &self.tables.workflows[&member.workflow]);
         let parks = end == JobEnd::DeadLettered && workflow.is_some_and(|workflow| workflow.plan.parks);
+        let ends_child = record.end.is_none() && record.holder().is_some();
         if record.end.is_none() {
             self.effects.push(Effect::Ended(id.0));
         }
@@ -173,6 +179,9 @@ impl Engine<'_> {
                 };
             }
         });
+        if ends_child {
+            self.note_child_end(id);
+        }
     }
 
     /// Ends a job whose message is in a purged or deleted queue.
@@ -201,8 +210,14 @@ impl Engine<'_> {
     /// Gives a job a message in its own queue again.
     pub(crate) fn resume_job(&mut self, id: Option<JobId>, position: Position) {
         let Some(id) = id else { return };
-        let now = self.now.wall;
+        let (now, notes_replays) = (self.now.wall, self.tables.keeps_jobs);
         self.edit_record(id, |record| {
+            if record.end.is_some() {
+                record.set_bond(Bond::Replayed);
+                if let Some(details) = record.details.as_mut().filter(|_| notes_replays) {
+                    details.spec.replayed = Some(now);
+                }
+            }
             (record.position, record.end) = (Some(position), None);
             if let Some(details) = &mut record.details {
                 details.ready = now;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::messages::controls::Unchanged;
 use crate::messages::jobs::{
-    Append, AppendError, JobId, JobLists, JobRecord, List, ListKind, MEMOS_MAX, OUTPUT_BYTES_MAX,
+    Append, AppendError, EARLY_MEMOS_MAX, JobId, JobLists, JobRecord, KEYS_MAX, List, ListKind, OUTPUT_BYTES_MAX,
 };
 use crate::messages::{MessageKey, MessageReply};
 use crate::partition::LoadError;
@@ -116,7 +116,8 @@ impl Engine<'_> {
             return Err(AppendError::OutputMissing);
         } else if match append.kind {
             ListKind::Output => bytes > OUTPUT_BYTES_MAX,
-            ListKind::Memos => length > MEMOS_MAX,
+            ListKind::Memos if !self.tables.keeps_jobs => length > EARLY_MEMOS_MAX,
+            ListKind::Memos => self.tables.key_count(id) + u64::from(append.count) > KEYS_MAX.into(),
         } {
             return Err(AppendError::Full);
         }
@@ -145,15 +146,20 @@ impl Engine<'_> {
     }
 
     /// A job that has not ended keeps its memos, because a worker may have read them.
-    pub(crate) fn forget_memos(&mut self, id: JobId) -> MessageReply {
+    pub(crate) fn forget(&mut self, id: JobId, with_output: bool) -> MessageReply {
         if self.tables.stored_job(id).is_some_and(|job| job.end.is_none()) {
             return MessageReply::Changed(vec![Err(Unchanged::InFlight)]);
         }
         self.clear_memos(id);
+        if with_output {
+            self.remove_lists(id);
+        }
         MessageReply::Changed(vec![Ok(self.now.wall)])
     }
 
     pub(super) fn clear_memos(&mut self, id: JobId) {
+        self.clear_waits(id);
+        self.forget_children(id);
         if let Some(mut lists) = self.take_lists(id) {
             if lists.memos.length > 0 {
                 let (lane, head) = (lists.lane(ListKind::Memos), lists.memos.tail());

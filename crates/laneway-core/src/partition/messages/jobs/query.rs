@@ -28,6 +28,7 @@ impl MessageTables {
     pub fn job_view(&self, id: JobId, now: WallTime) -> Option<JobView> {
         let mut record = self.live_record(id, now)?.into_owned();
         let state = self.job_state(&record, now);
+        record.trim_waits();
         if let Some(position) = record.position.filter(|_| record.end.is_none()) {
             record.add_attempts(self.record(position));
             if self.live_lane(position.lane).is_none() {
@@ -141,7 +142,13 @@ impl MessageTables {
             .chain(self.record_packs.keys().map(|id| (id.slot, id.frame)))
     }
 
-    pub(super) fn open_job_at(
+    /// Where the message of a job is that has not ended.
+    pub(super) fn open_position(&self, queue: QueueId, id: JobId, now: WallTime) -> Option<Position> {
+        let job = self.live_record(id, now).filter(|job| job.end.is_none())?;
+        job.position.filter(|at| self.lane(queue, at.lane).is_some())
+    }
+
+    pub(crate) fn open_job_at(
         &self,
         queue: QueueId,
         position: Position,

@@ -6,10 +6,11 @@
 use crate::command::Block;
 use crate::ids::QueueId;
 use crate::messages::controls::{Due, Requeue, RequeueTo, Unchanged};
-use crate::messages::jobs::{JobId, Signal, Sleep, SleepError, SleepState};
+use crate::messages::jobs::{AttemptEnd, JobId, NewWait, Signal, Sleep, SleepError, SleepState};
 use crate::messages::{DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Position};
 use crate::partition::messages::expiring::Unpadded;
 use crate::partition::messages::{Engine, MessageTables};
+use crate::reply::Effect;
 
 const FEW_PAGES: usize = 16;
 
@@ -28,15 +29,20 @@ impl MessageTables {
 }
 
 impl Engine<'_> {
-    /// Like an ack, a sleep is remembered so that its repeat succeeds.
-    pub(crate) fn sleep_jobs(&mut self, queue: QueueId, sleeps: &[Sleep]) -> MessageReply {
-        let results = sleeps.iter().map(|sleep| {
+    /// Like an ack, a sleep is remembered so that its repeat succeeds. One from below feature level 10 has no
+    /// list of waits, and leaves no run in the timeline.
+    pub(crate) fn sleep_jobs<'a>(
+        &mut self,
+        queue: QueueId,
+        sleeps: impl Iterator<Item = (&'a Sleep, Option<&'a [NewWait]>)>,
+    ) -> MessageReply {
+        let results = sleeps.map(|(sleep, waits)| {
             let nonce = sleep.receipt.nonce;
             let key = u128::from(queue.0) << 64 | u128::from(nonce & !NONCE_INDEX_MASK) | 1;
             let bit = 1_u128 << (nonce & NONCE_INDEX_MASK);
             let slept = self.tables.acks.get(key).map_or(0, |(_, bits)| bits.0);
             if slept & bit == 0 || self.tables.message_at(queue, sleep.receipt.position).is_some() {
-                self.sleep_job(queue, sleep)?;
+                self.sleep_job(queue, sleep, waits)?;
                 self.touch(MessageKey::Acks(key));
                 self.tables
                     .acks
@@ -47,7 +53,7 @@ impl Engine<'_> {
         MessageReply::Slept(results.collect())
     }
 
-    fn sleep_job(&mut self, queue: QueueId, sleep: &Sleep) -> Result<(), SleepError> {
+    fn sleep_job(&mut self, queue: QueueId, sleep: &Sleep, waits: Option<&[NewWait]>) -> Result<(), SleepError> {
         self.check_receipt(queue, sleep.receipt)
             .map_err(SleepError::Receipt)?;
         let from = sleep.receipt.position;
@@ -58,17 +64,23 @@ impl Engine<'_> {
         let id = id.ok_or(SleepError::Unsupported)?;
         let is_held = self.tables.state_at(queue, from) == Some(DeliveryState::PREPARED);
         let copy = sleep.copy.filter(|_| !is_held).ok_or(SleepError::Retry)?;
+        let first_outcome = self.await_keys(id, waits.unwrap_or_default())?;
 
         let mut receives = 0;
         self.edit_messages(&[from], |_, message| {
             message.release();
             receives = message.receive_count;
         });
-        self.undo_attempt(queue, from);
-        let mut seconds = sleep.seconds;
+        match waits {
+            Some(_) => self.interrupt_attempt(queue, from, AttemptEnd::Slept),
+            None => self.undo_attempt(queue, from),
+        }
+        let now = self.now.wall;
+        let latest = now.plus_seconds(sleep.seconds.into());
+        let mut due = first_outcome.map_or(latest, |first| first.min(latest));
         self.edit_sleep(id, |state| {
             if state.unseen.is_some() {
-                seconds = 0;
+                due = now;
             }
             state.sleeps = state.sleeps.saturating_add(1);
             state.saved_receives = Some(receives);
@@ -78,11 +90,12 @@ impl Engine<'_> {
             from,
             tag: copy.tag,
             sent: copy.sent,
-            to: RequeueTo::Later(Due::AfterSeconds(seconds)),
+            to: RequeueTo::Later(Due::At(due)),
             block: copy.block,
         };
         self.requeue(queue, requeue)
             .expect("the message was checked and released");
+        self.effects.push(Effect::JobChanged(id.0));
         Ok(())
     }
 
@@ -105,9 +118,7 @@ impl Engine<'_> {
 
     pub(crate) fn signal_job(&mut self, queue: QueueId, id: JobId, block: Block) -> MessageReply {
         let now = self.now.wall;
-        let open = self.tables.live_record(id, now).filter(|job| job.end.is_none());
-        let position = open.and_then(|job| job.position);
-        let Some(position) = position.filter(|at| self.tables.lane(queue, at.lane).is_some()) else {
+        let Some(position) = self.tables.open_position(queue, id, now) else {
             return MessageReply::Changed(vec![Err(Unchanged::Gone)]);
         };
         let signal = Signal {
@@ -115,12 +126,18 @@ impl Engine<'_> {
             bytes: block.bytes,
         };
         self.edit_sleep(id, |state| state.unseen.replace(signal));
-        if self.tables.records[&id].is_asleep() {
+        self.end_sleep_now(id, position);
+        MessageReply::Changed(vec![Ok(now)])
+    }
+
+    /// Makes the job due, if it is asleep.
+    pub(crate) fn end_sleep_now(&mut self, id: JobId, position: Position) {
+        let now = self.now.wall;
+        if self.tables.stored_job(id).is_some_and(|job| job.is_asleep()) {
             self.edit_messages(&[position], |_, message| {
                 message.first_received = message.due().expect("a sleeping job is scheduled").min(now);
             });
         }
-        MessageReply::Changed(vec![Ok(now)])
     }
 
     /// Gives the latest wake to the attempt that has just started.

@@ -1,7 +1,7 @@
 //! Giving back an attempt that did not start: its lease ended unconfirmed, or its worker declined it.
 
 use crate::ids::QueueId;
-use crate::messages::jobs::{JobId, JobStart, START_RETURNS_MAX};
+use crate::messages::jobs::{AttemptEnd, JobId, JobStart, START_RETURNS_MAX};
 use crate::messages::settlement::NackReason;
 use crate::messages::{DeliveryState, MessageKey, MessageReply, Position, Receipt, SettleAction};
 use crate::partition::messages::edit::search;
@@ -53,7 +53,7 @@ impl Engine<'_> {
             }
         });
         if reason == NackReason::Interrupted {
-            self.interrupt_attempt(queue, receipt.position);
+            self.interrupt_attempt(queue, receipt.position, AttemptEnd::Released);
         } else {
             self.undo_attempt(queue, receipt.position);
         }

@@ -1,3 +1,4 @@
+mod children;
 mod details;
 mod dormant;
 mod packing;

@@ -3,24 +3,36 @@
 use std::collections::BTreeSet;
 
 use super::steps::decision;
+use crate::ids::Slot;
 use crate::messages::controls::{Controls, SCHEDULED_GROUP, id_tag, lane_group};
 use crate::messages::jobs::{JobEnd, JobId, JobOptions, JobRecord};
 use crate::messages::workflows::{
     Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepState, WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX,
     Workflow, WorkflowCommand, WorkflowId, WorkflowRefusal, WorkflowReply, WorkflowState,
 };
-use crate::messages::{DeliveryState, LaneName, MessageReply, Receipt, ReceiptError, Rejection};
+use crate::messages::{DeliveryState, LaneName, MessageReply, Position, Receipt, ReceiptError, Rejection};
 use crate::parking::MessageAction;
 use crate::partition::messages::Engine;
+use crate::time::WallTime;
 
 /// The error is the reply of a command that changed nothing.
-type Checked<T> = Result<T, MessageReply>;
+pub(in crate::partition::messages) type Checked<T> = Result<T, MessageReply>;
 
-fn refuse<T>(refusal: WorkflowRefusal) -> Checked<T> {
+/// Where the message of a step's job or of a child goes, and when it is due.
+pub(in crate::partition::messages) struct Placement<'a> {
+    pub(crate) slot: Slot,
+    pub(crate) tenant: Option<&'a str>,
+    pub(crate) due: WallTime,
+    /// It has no due time until its step starts.
+    pub(crate) is_held: bool,
+    pub(crate) ttl_ms: Option<u64>,
+}
+
+pub(in crate::partition::messages) fn refuse<T>(refusal: WorkflowRefusal) -> Checked<T> {
     Err(MessageReply::Workflow(WorkflowReply::Refused(refusal)))
 }
 
-fn reject<T>(rejection: Rejection) -> Checked<T> {
+pub(in crate::partition::messages) fn reject<T>(rejection: Rejection) -> Checked<T> {
     Err(MessageReply::Rejected(rejection))
 }
 
@@ -43,6 +55,7 @@ impl Engine<'_> {
                 }
             },
             WorkflowCommand::CancelJob(id) => self.cancel_job(id),
+            WorkflowCommand::SendChildren(new) => self.send_children(&new),
         };
         result.map_or_else(|reply| reply, MessageReply::Workflow)
     }
@@ -126,19 +139,7 @@ impl Engine<'_> {
         {
             return refuse(WorkflowRefusal::Invalid);
         }
-        for queue in new.jobs.iter().map(|job| job.queue).collect::<BTreeSet<_>>() {
-            let Some(row) = self.tables.queue(queue) else {
-                return reject(Rejection::QueueGone);
-            };
-            if row.version > new.version {
-                return reject(Rejection::Outdated);
-            }
-            if row.is_fifo() || row.single_slot || row.project != plan.project {
-                return refuse(WorkflowRefusal::Invalid);
-            }
-            self.check_control_room(queue).or_else(reject)?;
-            names.insert(row.name.clone());
-        }
+        names.extend(self.check_job_queues(&plan.project, new)?);
         let added = new
             .jobs
             .iter()
@@ -150,12 +151,38 @@ impl Engine<'_> {
         if names.len() > WORKFLOW_QUEUES_MAX {
             return refuse(WorkflowRefusal::TooManyQueues);
         }
-        if added > 0 && self.tables.lanes.len() >= self.limits.lanes_max as usize {
+        self.check_room_for_jobs(added, existing.is_none().into())?;
+        Ok(names.into_iter().collect())
+    }
+
+    /// Returns the names of the jobs' queues.
+    pub(in crate::partition::messages) fn check_job_queues(
+        &self,
+        project: &str,
+        new: &NewJobs,
+    ) -> Checked<Vec<String>> {
+        let mut names = Vec::new();
+        for queue in new.jobs.iter().map(|job| job.queue).collect::<BTreeSet<_>>() {
+            let Some(row) = self.tables.queue(queue) else {
+                return reject(Rejection::QueueGone);
+            };
+            if row.version > new.version {
+                return reject(Rejection::Outdated);
+            }
+            if row.is_fifo() || row.single_slot || row.project != project {
+                return refuse(WorkflowRefusal::Invalid);
+            }
+            self.check_control_room(queue).or_else(reject)?;
+            names.push(row.name.clone());
+        }
+        Ok(names)
+    }
+
+    pub(in crate::partition::messages) fn check_room_for_jobs(&self, jobs: usize, workflows: usize) -> Checked<()> {
+        if jobs > 0 && self.tables.lanes.len() >= self.limits.lanes_max as usize {
             return reject(Rejection::LanesFull);
         }
-        self.check_record_room(added + usize::from(existing.is_none()))
-            .or_else(reject)?;
-        Ok(names.into_iter().collect())
+        self.check_record_room(jobs + workflows).or_else(reject)
     }
 
     fn job_with_key(&self, id: WorkflowId, job: &NewJob) -> Option<JobId> {
@@ -199,31 +226,16 @@ impl Engine<'_> {
     fn store_member(&mut self, id: WorkflowId, job: &NewJob, number: u32, record: JobRecord) -> JobRecord {
         let workflow = &self.tables.workflows[&id];
         let (state, started) = workflow.steps[usize::from(job.step)];
-        let default_delay = self.tables.queues[&job.queue].queue.settings.delay_seconds;
-        let delay_seconds = job.delay_seconds.unwrap_or(default_delay);
-        let (is_held, due) = (
-            state != StepState::Running,
-            started.plus_seconds(delay_seconds.into()),
-        );
-        let group = if is_held || due > self.now.wall {
-            SCHEDULED_GROUP.to_owned()
-        } else {
-            lane_group(job.priority, workflow.plan.group.as_deref().unwrap_or_default())
-        };
-        let name = LaneName {
+        let (delay_seconds, tenant) = (self.delay_of(job), workflow.plan.group.clone());
+        let is_held = state != StepState::Running;
+        let placement = Placement {
             slot: id.slot(),
-            source: None,
-            group,
+            tenant: tenant.as_deref(),
+            due: started.plus_seconds(delay_seconds.into()),
+            is_held,
+            ttl_ms: None,
         };
-        let position = self.append_moved(job.queue, name, None, job.block);
-        let controls = Controls {
-            tag: id_tag(record.message),
-            sent: record.sent,
-            due,
-            follows: is_held,
-            ..Controls::default()
-        };
-        self.add_controls(position, &[controls], false);
+        let position = self.append_job(job, &record, &placement);
         let member = Member {
             workflow: id,
             step: job.step,
@@ -240,6 +252,40 @@ impl Engine<'_> {
             member: Some(member),
             ..record
         }
+    }
+
+    pub(in crate::partition::messages) fn delay_of(&self, job: &NewJob) -> u32 {
+        let default_delay = self.tables.queues[&job.queue].queue.settings.delay_seconds;
+        job.delay_seconds.unwrap_or(default_delay)
+    }
+
+    pub(in crate::partition::messages) fn append_job(
+        &mut self,
+        job: &NewJob,
+        record: &JobRecord,
+        placement: &Placement<'_>,
+    ) -> Position {
+        let group = if placement.is_held || placement.due > self.now.wall {
+            SCHEDULED_GROUP.to_owned()
+        } else {
+            lane_group(job.priority, placement.tenant.unwrap_or_default())
+        };
+        let name = LaneName {
+            slot: placement.slot,
+            source: None,
+            group,
+        };
+        let position = self.append_moved(job.queue, name, None, job.block);
+        let controls = Controls {
+            tag: id_tag(record.message),
+            sent: record.sent,
+            due: placement.due,
+            follows: placement.is_held,
+            ttl_ms: placement.ttl_ms,
+            ..Controls::default()
+        };
+        self.add_controls(position, &[controls], false);
+        position
     }
 
     fn cancel_job(&mut self, id: JobId) -> Checked<WorkflowReply> {

@@ -54,7 +54,7 @@ impl MessageTables {
                 let refusal = WorkflowReply::Refused(WorkflowRefusal::Succeeded);
                 (*id, refusal, WorkflowReply::Cancelled)
             }
-            WorkflowCommand::CancelJob(_) => return Ok(None),
+            WorkflowCommand::CancelJob(_) | WorkflowCommand::SendChildren(_) => return Ok(None),
         };
         let success = WorkflowState::Succeeded;
         let has_succeeded = match self.workflow(id, now) {

@@ -66,6 +66,7 @@ impl MessageTables {
     pub fn needs_workflow_round(&self, now: WallTime) -> bool {
         let index = &self.index.steps;
         !index.unfinished.is_empty()
+            || !self.index.children.unsettled.is_empty()
             || index.deadlines.first().is_some_and(|first| first.0 <= now)
             || self.expired_job(now).is_some()
     }

@@ -10,13 +10,15 @@ use crate::messages::{DeliveryState, Position};
 use crate::partition::messages::Engine;
 
 impl Engine<'_> {
-    /// Starts, skips or cancels jobs, times workflows out, and removes expired records.
+    /// Starts, skips or cancels jobs, times workflows out, removes expired records, and wakes parents.
     pub(in crate::partition::messages) fn run_round(&mut self, mut budget: usize) {
         let now = self.now.wall;
         while budget > 0 {
             let index = &self.tables.index.steps;
             let done = if let Some(&(id, step)) = index.unfinished.first() {
                 self.finish_step(id, step, budget)
+            } else if let Some(&id) = self.tables.index.children.unsettled.first() {
+                self.release_orphans(id, budget)
             } else if let Some(&(_, id)) = index.deadlines.first().filter(|first| first.0 <= now) {
                 self.pass_workflow_deadline(id);
                 1
@@ -33,10 +35,11 @@ impl Engine<'_> {
                 self.remove_record_pack(id);
                 1
             } else {
-                return;
+                break;
             };
             budget -= done;
         }
+        self.wake_parents();
     }
 
     /// Returns how many jobs it handled.

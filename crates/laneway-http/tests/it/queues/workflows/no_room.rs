@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 /// Half of it is for stored state.
 const TOTAL: u64 = 4 * MIB;
 
-async fn small_node(level: FeatureLevel) -> Broker {
+pub(super) async fn small_node(level: FeatureLevel) -> Broker {
     let broker = Broker::custom(|it| {
         it.node.partitions = 1;
         it.settings = NodeSettings::default();
@@ -25,7 +25,7 @@ async fn small_node(level: FeatureLevel) -> Broker {
 }
 
 /// Stands for other data, so that stored state is at this percentage of its limit.
-fn fill_to(broker: &Broker, percent: u64) -> MemoryCharge {
+pub(super) fn fill_to(broker: &Broker, percent: u64) -> MemoryCharge {
     let memory = broker.node.memory();
     let bytes = memory.stored_bytes_max() * percent / 100 - memory.stored_bytes();
     memory.charge(MemoryKind::Topics, bytes)

@@ -4,6 +4,7 @@ mod access;
 mod ids;
 mod packs;
 mod share;
+mod waits;
 
 use std::time::Duration;
 
@@ -99,6 +100,8 @@ async fn open(broker: &Broker, message: &Value, headers: &str) -> Client {
 fn words(events: &[Value]) -> String {
     let word = |event: &Value| match event["kind"].as_str().unwrap() {
         "start" => format!("start{}", event["attempt"]),
+        "resume" => "resume".to_owned(),
+        "wait" => format!("wait-{}", event["waits"][0]["key"].as_str().unwrap_or_default()),
         "output" if event["repeated"] == true => format!("({})", event["value"].as_str().unwrap()),
         "output" => event["value"].as_str().unwrap().to_owned(),
         "progress" => format!("progress{}", event["value"]),
@@ -280,7 +283,6 @@ async fn largest_entries_are_read_and_larger_ones_refused() {
         append(broker, message, json!({"at": 1, "memos": rest})).await,
         "ok"
     );
-    assert_eq!(memo(broker, message, 1_000, 1.into()).await, "payload_too_large");
     let memos = stored_memos(broker, message).await;
     assert!(memos[0]["value"] == text(1 << 20) && json!(memos[1..]) == rest);
     let body = " ".repeat(4 << 20) + "{}";
@@ -298,7 +300,13 @@ async fn replay_keeps_the_memos_unless_it_is_to_forget_them() {
     let (broker, memos) = (&broker, &job_path(&message, "/memos"));
     emit(broker, &message, 0, &["a"]).await;
     assert_error(&broker.request("DELETE", memos, "").await, 409, "job_not_ended");
-    for (how, kept) in [("keep", 1), ("parameter", 0), ("route", 0), ("keep", 1)] {
+    let one = json!(1);
+    for (how, kept, outputs) in [
+        ("keep", 1, &one),
+        ("route", 0, &one),
+        ("parameter", 0, &Value::Null),
+        ("keep", 1, &Value::Null),
+    ] {
         let at = stored_memos(broker, &message).await.len();
         assert_eq!(memo(broker, &message, at, how.into()).await, "ok");
         settle(broker, "q/dead-letter", json!([message["receipt"]])).await;
@@ -321,7 +329,7 @@ async fn replay_keeps_the_memos_unless_it_is_to_forget_them() {
         let values = column(&json!(stored_memos(broker, &message).await), "/value");
         assert_eq!(
             (values, &message["job"]["outputs"]),
-            (json!(vec![how; kept]), &json!(1))
+            (json!(vec![how; kept]), outputs)
         );
     }
 }

@@ -19,6 +19,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
 
 use super::scope::Scope;
+use crate::messages::lease::Tally;
+
+/// The end of a grant wakes the receive that waits for it, so this is only a fallback.
+const GRANT_WAIT: Duration = Duration::from_millis(100);
 
 /// A partition's response to a survey.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -57,6 +61,8 @@ struct Share {
     recorded: u64,
     /// The most that it has used since shares were last lowered.
     peak: u64,
+    /// The cost of its next job, if the last grant did not cover that. The rate saves up for it.
+    need: u32,
 }
 
 impl Share {
@@ -154,6 +160,9 @@ pub(super) struct Ledger {
     /// When the bucket is full again if the predecessor emptied it. It counts while a partition's debt is
     /// unknown.
     assumed_busy_until: Option<Instant>,
+    /// Jobs have costs, which only their partition knows. So a grant may spend the whole bucket, and only one
+    /// is under way at a time.
+    pub(super) counts_costs: bool,
 }
 
 impl Ledger {
@@ -183,6 +192,7 @@ impl Ledger {
             is_claimed: false,
             has_predecessor: false,
             assumed_busy_until: None,
+            counts_costs: false,
         }
     }
 
@@ -191,7 +201,9 @@ impl Ledger {
     }
 
     pub(super) fn misses_partition(&self) -> bool {
-        self.shares.values().any(|share| !share.is_fenced)
+        self.shares
+            .values()
+            .any(|share| !share.is_fenced || self.counts_costs && share.lost > 0)
     }
 
     fn debt_us(&self, now: Instant) -> u64 {
@@ -221,7 +233,7 @@ impl Ledger {
     /// keeps its messages in flight, and gets no grant.
     pub(super) fn begin_survey_of(&mut self, scope: &Scope) -> Vec<Question> {
         self.begin(scope.chosen, |id, share| {
-            scope.partitions.contains(&id) || scope.recounts && share.in_flight > 0
+            scope.partitions.contains(&id) || share.need > 0 || scope.recounts && share.in_flight > 0
         })
     }
 
@@ -285,15 +297,30 @@ impl Ledger {
         share.in_flight = status.in_flight + (share.leased - question.leased);
         share.lost -= question.lost;
         (share.visible, share.top_priority) = (status.visible, status.top_priority);
-        self.spend(question.lost, now);
-        if let Some(rate) = self.limit.rate.filter(|_| !was_fenced) {
-            // The debt may be that of an earlier, slower rate.
-            let debt = Duration::from_micros(status.debt_us.min(rate.capacity_us()));
-            self.busy_until = self.busy_until.max(now + debt);
-            if self.has_predecessor {
-                let emptied = Duration::from_micros(rate.debt_us_max());
-                self.assumed_busy_until.get_or_insert(now + emptied);
+        if status.top_priority.is_none() {
+            share.need = 0;
+        }
+        let Some(rate) = self.limit.rate else { return };
+        if self.counts_costs {
+            if !was_fenced || question.lost > 0 {
+                self.busy_until = self.busy_until.max(now + Duration::from_micros(status.debt_us));
             }
+        } else {
+            self.spend(question.lost, now);
+            if !was_fenced {
+                // The debt may be that of an earlier, slower rate.
+                let debt = Duration::from_micros(status.debt_us.min(rate.capacity_us()));
+                self.busy_until = self.busy_until.max(now + debt);
+            }
+        }
+        if !was_fenced && self.has_predecessor {
+            let emptied_us = if self.counts_costs {
+                rate.overdrawn_us_max()
+            } else {
+                rate.debt_us_max()
+            };
+            self.assumed_busy_until
+                .get_or_insert(now + Duration::from_micros(emptied_us));
         }
     }
 
@@ -394,6 +421,9 @@ impl Ledger {
         let best: Vec<_> = shares
             .filter(|(_, share)| share.top_priority == Some(top))
             .collect();
+        if let Some((id, share)) = best.iter().find(|(_, share)| share.need > 0) {
+            return Some((**id, *share, None));
+        }
         if let Some(even) = self.even_share().filter(|_| !wanted.in_one_grant) {
             let room = |share: &Share| share.recorded.max(even).saturating_sub(share.used());
             let mut with_room = best.clone();
@@ -433,7 +463,14 @@ impl Ledger {
             return Verdict::InFlight;
         }
         let mut debt_us = 0;
-        if let Some(rate) = self.limit.rate {
+        if let Some(rate) = self.limit.rate.filter(|_| self.counts_costs) {
+            debt_us = self.debt_us(now);
+            match rate.wait_for_us(debt_us, share.need.max(1)) {
+                _ if self.shares.values().any(|share| share.granted > 0) => return Verdict::Rate(GRANT_WAIT),
+                0 => count = count.min(rate.available(debt_us)),
+                wait_us => return Verdict::Rate(Duration::from_micros(wait_us)),
+            }
+        } else if let Some(rate) = self.limit.rate {
             count = count.min(rate.available(self.debt_us(now)).saturating_sub(open));
             if count == 0 {
                 let wait_us = rate.wait_us(rate.spend(self.debt_us(now), open));
@@ -487,6 +524,45 @@ impl Ledger {
         self.spend(leased.unwrap_or(0), now);
         if leased != Some(count) {
             self.surveyed = None;
+        }
+    }
+
+    /// Follows [`Self::complete`]. `tally` is `None` if the outcome is unknown.
+    pub(super) fn count_costs(&mut self, partition: PartitionId, tally: Option<Tally>, now: Instant) {
+        let Some(rate) = self.limit.rate.filter(|_| self.counts_costs) else {
+            return;
+        };
+        match tally {
+            Some(tally) => {
+                self.share(partition).need = tally.need;
+                self.spend(tally.further_tokens.min(2 * rate.count), now);
+            }
+            None => self.assumed_busy_until = Some(now + Duration::from_micros(rate.overdrawn_us_max())),
+        }
+    }
+
+    /// Takes further tokens or gives some back, and returns the debt for a partition to record.
+    pub(super) fn correct(&mut self, tokens: i64, now: Instant) -> Grant {
+        let known = self.busy_until.saturating_duration_since(now).as_micros();
+        let known = u64::try_from(known).unwrap_or(u64::MAX);
+        let debt_us = self.limit.rate.map_or(0, |rate| rate.correct(known, tokens));
+        self.busy_until = now + Duration::from_micros(debt_us);
+        Grant {
+            version: self.version,
+            // No fence of this ledger rejects it.
+            token: Some(FencingToken {
+                round: u64::MAX,
+                ..self.token
+            }),
+            priority_min: 0,
+            debt_us,
+        }
+    }
+
+    /// Makes way for a new ledger, if this one made the grant.
+    pub(super) fn retire(&mut self, grant: Grant) {
+        if grant.token.is_some_and(|token| token.owner == self.token.owner) {
+            self.superseded_by.get_or_insert(self.token.epoch);
         }
     }
 }

@@ -244,7 +244,7 @@ async fn follow(client: &mut Client, id: JobId) -> Checked<Seen> {
                     seen.output.push(value);
                 }
                 JobEvent::End(_) => return Ok(()),
-                JobEvent::Progress(_) | JobEvent::Log { .. } => {}
+                JobEvent::Progress(_) | JobEvent::Log { .. } | JobEvent::Resume(_) | JobEvent::Wait(..) => {}
             }
         }
         Err(format!("{seen:?}"))

@@ -7,7 +7,7 @@ use std::future::pending;
 use futures_util::future::try_join;
 use laneway_core::messages::jobs::{AttemptEnd, JobId};
 use laneway_node::messages::{
-    DEFAULT_PROJECT, Delivered, JobRequest, JobStatus, ReceiveMode, ReceiveRequest, SettleAction,
+    DEFAULT_PROJECT, Delivered, JobRequest, JobSleep, JobStatus, ReceiveMode, ReceiveRequest, SettleAction,
 };
 
 use super::{Checked, Client, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
@@ -74,7 +74,7 @@ async fn run_job(run: &Run, client: &mut Client, saw_first: &Cell<Option<JobId>>
         last.number == job.record.attempts
             && earlier
                 .iter()
-                .all(|it| matches!(it.end, Some((_, AttemptEnd::LeaseExpired))))
+                .all(|it| matches!(it.end, Some((_, AttemptEnd::LeaseExpired | AttemptEnd::Slept))))
     });
     if !is_right || result.as_deref() != Some(LAST) {
         return Err(format!("a woken job ended as {job:?} with {result:?}"));
@@ -87,7 +87,7 @@ async fn wake(client: &mut Client, id: JobId, signal: &'static [u8]) -> Checked 
     until("waking a job", STEP_MAX, async || {
         let wake = client.ask(async move |api| {
             let status = api.job(DEFAULT_PROJECT, id, 0, Box::pin(pending())).await?;
-            api.wake_job(&status.job, signal, std::str::from_utf8(signal).ok())
+            api.wake_job(&status.job, None, signal, std::str::from_utf8(signal).ok())
                 .await
         });
         wake.await
@@ -123,7 +123,7 @@ async fn work(run: &Run, mut client: Client, saw_first: &Cell<Option<JobId>>) ->
                 }
             }
             client.pause(0..=300).await;
-            let sleeps = [(receipt, SLEEP_SECONDS)];
+            let sleeps = [JobSleep { receipt, seconds: SLEEP_SECONDS, waits: Vec::new() }];
             let sleep = client
                 .broker
                 .on_queue(&run.queue, None, async move |api, queue, _| {

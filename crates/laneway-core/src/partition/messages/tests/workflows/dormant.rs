@@ -8,7 +8,7 @@ use super::details::retrying;
 use super::*;
 use crate::messages::controls::SCHEDULED_GROUP;
 
-const USUAL: DormantPolicy = DormantPolicy {
+pub(super) const USUAL: DormantPolicy = DormantPolicy {
     awake_max: 8_192,
     attempt_bytes_max: 1 << 20,
     is_eager: false,
@@ -20,7 +20,7 @@ const EAGER: DormantPolicy = DormantPolicy {
 
 impl Driver {
     /// Sends jobs with five attempts each, in one batch.
-    fn send_jobs(&mut self, numbers: Range<u32>, due: Option<Due>) {
+    pub(super) fn send_jobs(&mut self, numbers: Range<u32>, due: Option<Due>) {
         let item = |n: u32| ControlItem {
             seed: xxh3_128(&n.to_le_bytes()),
             due,
@@ -60,7 +60,7 @@ impl Driver {
         let due = self.tables().dormant_due(policy, self.wall());
         let attempts = due.dead.iter().map(|(id, record)| NewAttempts {
             id: *id,
-            ended: record.end.unwrap().0,
+            ended: record.idle_from().unwrap(),
             receives: record.attempts,
             block: Block { at: 0, bytes: 1_300 },
         });
@@ -71,7 +71,7 @@ impl Driver {
     }
 
     /// Returns the number of dormant jobs.
-    fn make_dormant(&mut self, policy: DormantPolicy) -> usize {
+    pub(super) fn make_dormant(&mut self, policy: DormantPolicy) -> usize {
         self.apply(self.plan_dormant(policy));
         self.check_values();
         self.tables().dormant_jobs()
@@ -316,6 +316,62 @@ fn sleeping_jobs_count_as_deliveries_and_return_as_retries() {
     driver.move_to(asleep, RequeueTo::Ready(String::new()));
     assert!(driver.machine.has_retry_due(SOURCE, first.lane, None));
     driver.check_values();
+}
+
+/// What a dormant job is charged after a sleep that `operation` makes. Jobs sleep eight at a time, so their
+/// deadlines differ.
+fn bytes_asleep(has_value: bool, operation: impl Fn(Vec<Sleep>) -> ControlOp) -> u64 {
+    let mut driver = Driver::new(QueueType::Standard);
+    let empty = driver.machine.measure_memory();
+    for batch in 0..128 {
+        driver.send_jobs(batch * 8..(batch + 1) * 8, None);
+        let mut sleeps = Vec::new();
+        for Leased { receipt, .. } in driver.receive(SOURCE, 8) {
+            if has_value {
+                let wake = NamedWake {
+                    id: driver.tables().job_id(receipt.position).unwrap(),
+                    name: "earlier".into(),
+                    value: Block { at: 0, bytes: 30 },
+                };
+                driver.run(SOURCE, Operation::Control(ControlOp::WakeNamed(wake)));
+            }
+            let copy = SleepCopy {
+                tag: receipt.nonce,
+                sent: WallTime(1),
+                block: Block::default(),
+            };
+            sleeps.push(Sleep {
+                receipt,
+                seconds: 86_400,
+                copy: Some(copy),
+            });
+        }
+        driver.run(SOURCE, Operation::Control(operation(sleeps)));
+        driver.pass(1);
+    }
+    driver.pass(3_600);
+    driver.apply(MessageCommand::Trim);
+    assert_eq!(driver.make_dormant(USUAL), 1_024);
+    (driver.machine.measure_memory() - empty) / 1_024
+}
+
+#[test]
+fn waiting_jobs_take_about_as_much_memory_as_sleeping_ones() {
+    let approval = NewWait {
+        key: "approval".into(),
+        kind: WaitKind::Wake,
+        timeout_seconds: Some(80_000),
+    };
+    let wait = |sleeps: Vec<Sleep>| {
+        ControlOp::Wait(sleeps.into_iter().map(|it| (it, vec![approval.clone()])).collect())
+    };
+    let bytes = [
+        bytes_asleep(false, ControlOp::Sleep),
+        bytes_asleep(false, wait),
+        bytes_asleep(true, wait),
+    ];
+    let [sleeping, waiting, with_a_value] = bytes;
+    assert!(waiting <= sleeping && with_a_value <= sleeping, "{bytes:?}");
 }
 
 #[test]
