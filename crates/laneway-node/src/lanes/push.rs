@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::command::RequestKey;
 use laneway_core::ids::MessageId;
 use laneway_core::reply::{Pushed as LanePushed, Refusal, Reply};
@@ -32,6 +31,7 @@ use crate::api::{
 };
 use crate::encryption::Keyring;
 use crate::hash::content_hash;
+use crate::routing::join::join_all;
 use crate::routing::parts::Part;
 use crate::routing::{RetryDeadline, after_another_attempt, refused, retry_message, unexpected};
 
@@ -219,7 +219,7 @@ impl Lanes {
                     Break(pushed) => outcomes.push(Some(Ok(pushed))),
                     Continue(reply) => {
                         let (at, retry) = (outcomes.len(), self.retry_part(push, started, reply));
-                        retries.push(Box::pin(async move { (at, retry.await) }));
+                        retries.push(async move { (at, retry.await) });
                         outcomes.push(None);
                     }
                 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use laneway_core::ids::Slot;
 
+use super::join::join_all;
 use super::{AtLeader, Route, Router, Verb};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 
