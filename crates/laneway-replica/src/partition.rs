@@ -4,6 +4,7 @@ mod apply;
 mod ask;
 mod backpressure;
 mod checkpoint;
+mod early_turns;
 pub mod ends;
 mod expired;
 mod fence;

@@ -44,6 +44,12 @@ pub trait ReadySink: std::fmt::Debug + Send + Sync {
         self.publish(partition, key, 1);
     }
 
+    /// The entry that the leader is about to propose brings the queue's only ready messages here. Returns
+    /// whether another node got a turn for them, in which case a count must be published later.
+    fn offer_early(&self, _partition: PartitionId, _queue: QueueId) -> bool {
+        false
+    }
+
     /// Whether at least `count` long polls of this node wait for `key`.
     fn has_waiters(&self, _key: &ReadyKey, _count: usize) -> bool {
         false

@@ -156,6 +156,12 @@ impl ReadySink for Feed {
         }
     }
 
+    fn offer_early(&self, partition: PartitionId, queue: QueueId) -> bool {
+        let place = (queue, partition);
+        let has_local_poll = self.board.lock().polls_for(place) > 0;
+        !has_local_poll && self.turns.lock().offer_early(place)
+    }
+
     fn ended(&self, partition: PartitionId, id: u128) -> bool {
         let mut state = self.state.lock();
         let awaited = state.awaited.len();

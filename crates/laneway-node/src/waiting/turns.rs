@@ -62,6 +62,8 @@ struct Offer {
     told: BTreeSet<u16>,
     /// Polls of this node were expected to take some of it.
     counts_on_local: bool,
+    /// Its message is not committed yet.
+    is_early: bool,
     /// `None` once it is open.
     widen_at: Option<Instant>,
     /// `None` once it is reported.
@@ -166,6 +168,7 @@ impl Turns {
                 count,
                 told: BTreeSet::new(),
                 counts_on_local: false,
+                is_early: false,
                 widen_at: Some(widen_at),
                 report_at: Some(now + REPORT_AFTER),
             };
@@ -176,6 +179,9 @@ impl Turns {
         let Some(offer) = self.offers.get_mut(&place) else {
             return;
         };
+        if std::mem::take(&mut offer.is_early) && count == offer.count {
+            return;
+        }
         if count < std::mem::replace(&mut offer.count, count) {
             offer.widen_at = offer.widen_at.map(|_| widen_at);
         }
@@ -190,6 +196,16 @@ impl Turns {
         } else {
             self.cover(place, local_polls);
         }
+    }
+
+    /// Gives a turn for a message that is about to be proposed. Returns whether a node has a poll for it.
+    pub(super) fn offer_early(&mut self, place: Place) -> bool {
+        if self.offers.contains_key(&place) || self.remote_polls(place.0) == 0 {
+            return false;
+        }
+        self.offer(place, 1, 0);
+        self.offers.entry(place).and_modify(|offer| offer.is_early = true);
+        true
     }
 
     /// Ends an offer without a notice, which could overtake one of the next leader.

@@ -105,6 +105,7 @@ impl Running {
         let answers: Vec<_> = commands.into_iter().map(apply).collect();
         debug_assert_eq!(answers.len(), proposal.callers.len(), "one reply per caller");
         self.charge_memory();
+        self.end_early_turns(proposal.number);
         if (self.publish_ready() || is_split)
             && let Some(group) = self.driver.group()
         {

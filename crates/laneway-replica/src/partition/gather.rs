@@ -116,7 +116,7 @@ impl Running {
     }
 
     /// A dispatcher grants only messages that are stored, so its lease cannot join their entry.
-    fn may_lease_with_send(&self, queue: QueueId) -> bool {
+    pub(super) fn may_lease_with_send(&self, queue: QueueId) -> bool {
         let tables = self.machine.messages();
         !tables.is_receivable(queue) && !tables.queue(queue).is_some_and(|row| row.needs_grants())
     }

@@ -27,7 +27,11 @@ impl Running {
                 tracing::info!(partition = %self.id, "partition no longer leads here");
             }
             Event::Following => self.republish_ready(),
-            Event::ProposalsFailed => self.overlay.clear(),
+            Event::ProposalsFailed => {
+                self.overlay.clear();
+                self.end_early_turns(u64::MAX);
+                self.publish_ready();
+            }
             Event::GroupStopped { reason } => {
                 tracing::error!(partition = %self.id, error = reason, "raft group stopped");
             }

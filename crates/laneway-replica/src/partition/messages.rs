@@ -63,6 +63,7 @@ impl Running {
             } if operation.is_free_receive()
                 && !self.receive_has_work(*queue, *replay_key)
                 && !self.gathering.take_woken(&messages_key(*queue))
+                && !self.early_turns.take(*queue)
                 && !self.frees_fifo_group(draft, *queue) =>
             {
                 return respond(MessageReply::Received(Received::default()));
@@ -85,12 +86,13 @@ impl Running {
                 draft.bytes += 2 * ITEM_BYTES;
             }
         }
-        if let MessageCommand::Queue { queue, operation, .. } = &mut command
-            && operation.is_receive()
-        {
-            let asked = std::mem::replace(operation, Operation::Purge);
-            let plan = ReceivePlan::from_stored(asked).expect("it is a receive");
-            *operation = self.plan_receive(*queue, plan, draft).into_stored();
+        if let MessageCommand::Queue { queue, operation, .. } = &mut command {
+            self.give_early_turn(*queue, operation);
+            if operation.is_receive() {
+                let asked = std::mem::replace(operation, Operation::Purge);
+                let plan = ReceivePlan::from_stored(asked).expect("it is a receive");
+                *operation = self.plan_receive(*queue, plan, draft).into_stored();
+            }
         }
         Plan::Propose(Command::Messages(command))
     }

@@ -10,6 +10,7 @@ use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_storage::dedup::{DedupOptions, DedupStore};
 use laneway_storage::payload::{PayloadOptions, PayloadStore};
 
+use super::early_turns::EarlyTurns;
 use super::gather::Gathering;
 use super::overlay::Overlay;
 use super::ready::Readiness;
@@ -74,6 +75,7 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
         ready: Readiness::new(Arc::clone(&context.ready)),
         overlay: Overlay::default(),
         gathering: Gathering::default(),
+        early_turns: EarlyTurns::default(),
         backlogged: false,
         timers: Timers::default(),
         releases: DeferredDeletes::new(),

@@ -22,6 +22,7 @@ use laneway_storage::payload::PayloadStore;
 use tokio::sync::oneshot;
 
 use super::backpressure::Backpressure;
+use super::early_turns::EarlyTurns;
 use super::gather::Gathering;
 use super::overlay::Overlay;
 use super::pipeline::allows_pipelining;
@@ -53,6 +54,7 @@ pub struct Running {
     pub(super) backpressure: Backpressure,
     pub(super) overlay: Overlay,
     pub(super) gathering: Gathering,
+    pub(super) early_turns: EarlyTurns,
     /// The last entry had no room for all queued requests.
     pub(super) backlogged: bool,
     pub(super) timers: Timers,

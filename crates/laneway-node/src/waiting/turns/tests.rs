@@ -57,6 +57,20 @@ async fn local_polls_go_first_and_then_as_many_nodes_as_the_rest_needs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn commit_of_an_early_offer_wakes_only_the_nodes_that_further_messages_need() {
+    assert!(!Turns::default().offer_early(PLACE), "no node has a poll");
+    for (count, nodes) in [(0, vec![]), (1, vec![]), (2, vec![1, 2])] {
+        let mut turns = turns();
+        assert!(turns.offer_early(PLACE));
+        assert!(!turns.offer_early(PLACE));
+        assert_eq!(woken(&mut turns), [1]);
+        turns.offer(PLACE, count, 0);
+        assert_eq!(woken(&mut turns), nodes);
+        assert_eq!(turns.offers.is_empty(), count == 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn offer_that_stays_reaches_twice_as_many_nodes_each_time() {
     let mut turns = turns();
     turns.offer(PLACE, 1, 1);

@@ -156,6 +156,24 @@ async fn trickle_of_messages_arrives_within_four_round_trips() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn poll_at_another_node_gets_its_turn_while_the_send_commits() {
+    let (cluster, queue) = start(QueueType::Standard).await;
+    for (number, leader) in [(0, 1), (1, 2), (2, 1)] {
+        let send = async {
+            // Two renewals, after which every leader knows of the poll.
+            advance(1_400).await;
+            let sent = Instant::now();
+            send_at(cluster.node(leader), &queue, number, 0).await;
+            sent
+        };
+        let (sent, numbers) = tokio::join!(send, poll(&queue, 1));
+        assert_eq!(numbers, [number]);
+        assert!(round_trips(sent) <= 2.9, "{} round trips", round_trips(sent));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn trickle_on_lanes_arrives_within_four_round_trips() {
     for polls in [1, 3] {
         let (cluster, _) = start(QueueType::Standard).await;
