@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 
 import { until } from './cluster.mjs';
 
-const PATH = '/v1/queues/name:reports';
+const PATH = '/v1/queues/name:statements';
 
 /**
  * @param {import('./cluster.mjs').Cluster} cluster
@@ -17,7 +17,7 @@ export async function jobPage(cluster, tab) {
   /** @type {(verb: string, item: object) => Promise<void>} */
   const post = async (verb, item) => assert.ok((await cluster.api(`${PATH}/${verb}`, { receipts: [item] })).results[0].ok);
 
-  await cluster.api('/v1/queues', { name: 'reports', visibilityTimeout: 3600, fairGroups: true });
+  await cluster.api('/v1/queues', { name: 'statements', visibilityTimeout: 3600, fairGroups: true });
   const [{ jobId }] = (await cluster.api(`${PATH}/messages`, { messages: [message({ order: 17 }, { groupId: 'acme' })] })).messages;
 
   await tab.scenario('the page of a job that does not run stays current', async () => {
@@ -82,7 +82,7 @@ export async function jobPage(cluster, tab) {
     // One request searches about 10,000 jobs.
     const messages = Array.from({ length: 100 }, () => message({ order: 18 }, { delay: 3600 }));
     for (let batch = 0; batch < 120; batch++) await cluster.api(`${PATH}/messages`, { messages });
-    const search = `jobs?${new URLSearchParams({ queue: 'reports', arguments: '{"order":17}' })}`;
+    const search = `jobs?${new URLSearchParams({ queue: 'statements', arguments: '{"order":17}' })}`;
     assert.deepEqual((await cluster.api(`/v1/${search}`)).jobs, []);
     await tab.open(search);
     await tab.sees('{"order":17}', 'tbody');
