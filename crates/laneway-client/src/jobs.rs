@@ -13,8 +13,8 @@ pub(crate) mod workflow;
 use std::time::Duration;
 
 use laneway_wire::workflows::{
-    AddJobsRequest, AddJobsResponse, DeletedRecords, Job, JobPage, JobState, WakeRequest, Workflow,
-    WorkflowPage, WorkflowRequest, WorkflowState,
+    AddJobsRequest, AddJobsResponse, ChildPage, DeletedRecords, Job, JobPage, JobState, WakeRequest,
+    Workflow, WorkflowPage, WorkflowRequest, WorkflowState,
 };
 use serde::de::DeserializeOwned;
 
@@ -74,6 +74,17 @@ impl Client {
     /// Gives a job a value and ends its sleep. With a request id, a repeat wakes it once.
     pub async fn wake_job(&self, id: &str, request: &WakeRequest) -> Result<(), ClientError> {
         self.post(&path(JOBS, &[id, "wake"]), request).await
+    }
+
+    /// Lists up to `limit` of a job's children, in the order sent.
+    pub async fn job_children(
+        &self,
+        id: &str,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<ChildPage, ClientError> {
+        self.get(&page_path(path(JOBS, &[id, "children"]), None, limit, cursor))
+            .await
     }
 
     /// Creates a workflow, wholly or not at all.

@@ -29,7 +29,7 @@ fn tables_of_options_have_the_real_names() {
         ProducerOptions: delivery_timeout, buffer_bytes;
         NewMessage: lane(""), dedup_id(""), attribute("", ""), delay(time), deliver_at(UNIX_EPOCH),
             priority(0), unique_key(""), on_duplicate(OnDuplicate::Ignore), ttl(time), keep(time),
-            job_id(""), max_attempts(1), backoff(time, time);
+            job_id(""), max_attempts(1), backoff(time, time), cost(1), max_wait(time);
         NamedJob: max_attempts(1), backoff(time, time), retry_on(|_: &Error| true),
             give_up_on(|_: &Error| true);
         Worker: group(""), start(Start::All), concurrency(1), prefetch(0), lease(time), retry_delay(time),

@@ -4,6 +4,8 @@
 //! of one response that belong to one lane or FIFO group form a run, which `run` handles and settles.
 
 mod batch;
+mod calls;
+mod children;
 mod concurrency;
 mod confirm;
 mod details;
@@ -30,6 +32,7 @@ mod suspects;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transaction;
+mod waits;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};

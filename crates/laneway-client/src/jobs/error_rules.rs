@@ -22,6 +22,11 @@ pub(crate) struct ErrorRules {
     pub(super) give_up_on: Vec<Rule>,
 }
 
+/// Whether this is the task of a named job's handler.
+pub(crate) fn is_in_job() -> bool {
+    RUNNING.try_with(|_| ()).is_ok()
+}
+
 impl ErrorRules {
     pub(super) fn rule<E: Error + 'static>(matches: fn(&E) -> bool) -> Rule {
         Arc::new(move |error| error.downcast_ref().is_some_and(matches))

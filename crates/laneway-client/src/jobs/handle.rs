@@ -1,6 +1,7 @@
 //! Following and cancelling a job or a workflow, from any process.
 
 use std::marker::PhantomData;
+use std::sync::Once;
 use std::time::Duration;
 
 use laneway_wire::queues::PAGE_MAX;
@@ -9,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use super::error_rules::is_in_job;
 use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::failover::{RETRY_TIMEOUT, unique_id};
@@ -113,10 +115,13 @@ impl<R> JobHandle<R> {
     }
 
     /// Waits for the job's end. Dropping the future, as `tokio::time::timeout` does, cancels nothing.
+    ///
+    /// In a handler, use [`Job::child`](crate::Job::child), which frees the handler while it waits.
     pub async fn result(&self) -> Result<R, JobError>
     where
         R: DeserializeOwned,
     {
+        warn_in_job();
         outcome_of(self.end().await?)
     }
 
@@ -146,8 +151,25 @@ impl<R> JobHandle<R> {
     /// Ends the job's sleep, or else its next one, and gives it a [signal](crate::Job::signal) of up to
     /// 4 KiB. Fails with `job_ended` if it has ended.
     pub async fn wake(&self, signal: &(impl Serialize + ?Sized)) -> Result<(), LanewayError> {
+        self.send_wake(None, to_json(signal)?).await
+    }
+
+    /// Gives the job's [wait](crate::Job::wait_for) of this name a value of up to 64 KiB, also before the job
+    /// has reached it. Returns false if that changed nothing, because the wait has a value or has timed out.
+    pub async fn wake_named(
+        &self,
+        name: &str,
+        value: &(impl Serialize + ?Sized),
+    ) -> Result<bool, LanewayError> {
+        match self.send_wake(Some(name), to_json(value)?).await {
+            Err(error) if matches!(error.code(), "already_woken" | "wait_timed_out") => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    async fn send_wake(&self, name: Option<&str>, signal: Box<RawValue>) -> Result<(), LanewayError> {
         let mut request = WakeRequest::default();
-        request.signal = Some(to_json(signal)?);
+        (request.name, request.signal) = (name.map(str::to_owned), Some(signal));
         let (request, id) = (&request, &unique_id());
         let wake =
             |client: Client| async move { client.with_request_id(id).wake_job(&self.id, request).await };
@@ -232,7 +254,17 @@ impl WorkflowHandle {
     }
 }
 
-pub(super) fn outcome_of<T: DeserializeOwned>(job: Job) -> Result<T, JobError> {
+/// If every handler waits like this, none is left to run the jobs that they wait for.
+pub(super) fn warn_in_job() {
+    static WARNING: Once = Once::new();
+    if is_in_job() {
+        WARNING.call_once(|| {
+            tracing::warn!("a job that waits for another's result keeps its handler and its place in limits; use Job::child, which frees both");
+        });
+    }
+}
+
+pub(crate) fn outcome_of<T: DeserializeOwned>(job: Job) -> Result<T, JobError> {
     match job.state {
         JobState::Succeeded => Ok(result_of(&job)?),
         _ => Err(JobError::Unsuccessful(Box::new(job))),

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::error_rules::ErrorRules;
-use super::handle::{JobError, JobHandle, outcome_of};
+use super::handle::{JobError, JobHandle, outcome_of, warn_in_job};
 use crate::decode::from_json;
 use crate::encode::to_json;
 use crate::failover::random_uuid;
@@ -41,9 +41,10 @@ pub struct NamedJob<A, R> {
     types: PhantomData<fn(A) -> R>,
 }
 
-/// A job with its arguments, for a step of a workflow. An error in making it fails the request that gets it.
+/// A job with its arguments, for a step of a workflow or as a child. An error in making it fails the request
+/// that gets it.
 #[derive(Clone, Debug)]
-#[must_use = "a call does nothing until it is in a workflow"]
+#[must_use = "a call does nothing until it is in a workflow or is a child"]
 pub struct Call {
     queue: String,
     pub(crate) message: Result<NewMessage, LanewayError>,
@@ -180,6 +181,7 @@ impl<A: Serialize, R> NamedJob<A, R> {
     where
         R: DeserializeOwned,
     {
+        warn_in_job();
         let (started, message) = (Instant::now(), options(self.message(arguments)?));
         let (handle, record) = self.store(message, limit >= SEND_WAIT).await?;
         if let Some(job) = record.filter(|job| job.state.has_ended()) {
@@ -254,7 +256,7 @@ impl<A: Serialize, R> NamedJob<A, R> {
         Ok(message)
     }
 
-    /// The job for a step of a workflow. It sends no request.
+    /// The job for a step of a workflow, or as a [child](crate::Job::children). It sends no request.
     pub fn call(&self, arguments: &A) -> Call {
         Call {
             queue: self.queue.name.to_string(),
@@ -305,6 +307,11 @@ impl Call {
     /// Sets the priority: 0, the default, to 9, which is delivered first.
     pub fn priority(self, priority: u8) -> Self {
         self.with(|message| message.priority(priority))
+    }
+
+    /// Sets [`NewMessage::cost`].
+    pub fn cost(self, cost: u32) -> Self {
+        self.with(|message| message.cost(cost))
     }
 
     /// Adds an attribute.

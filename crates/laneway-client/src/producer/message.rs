@@ -52,6 +52,10 @@ struct Controls {
     max_attempts: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     backoff: Option<RetryPolicy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cost: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_wait: Option<u32>,
 }
 
 /// The columns `key`, `body` and `options` of an outbox row. Insert them with the name of the `queue`.
@@ -157,6 +161,22 @@ impl NewMessage {
     #[must_use]
     pub fn on_duplicate(mut self, action: OnDuplicate) -> Self {
         self.controls.on_duplicate = Some(action);
+        self
+    }
+
+    /// Limits how long [replacements](Self::on_duplicate) can postpone the message, from the first send that
+    /// they replace. It counts in whole seconds, rounded up.
+    #[must_use]
+    pub fn max_wait(mut self, wait: Duration) -> Self {
+        self.controls.max_wait = Some(whole_seconds(wait));
+        self
+    }
+
+    /// Sets how much each run of a job counts towards its queue's and its tenant's rate: 1, the default, to a
+    /// million. [`Job::charge`](crate::Job::charge) corrects it.
+    #[must_use]
+    pub fn cost(mut self, cost: u32) -> Self {
+        self.controls.cost = Some(cost);
         self
     }
 
@@ -271,6 +291,7 @@ impl NewMessage {
         (job.priority, job.on_duplicate) = (controls.priority, controls.on_duplicate);
         (job.ttl, job.keep, job.job_id) = (controls.ttl, Some(controls.keep?), controls.job_id);
         (job.max_attempts, job.backoff) = (controls.max_attempts, controls.backoff);
+        (job.cost, job.max_wait) = (controls.cost, controls.max_wait);
         Some(job)
     }
 
@@ -279,12 +300,12 @@ impl NewMessage {
         (job.queue, job.body, job.attributes) = (queue, self.body.get().to_owned(), self.attributes);
         (job.delay, job.priority) = (rest.delay.take(), rest.priority.take());
         (job.max_attempts, job.backoff) = (rest.max_attempts.take(), rest.backoff.take());
-        job.group_id = self.lane;
+        (job.group_id, job.cost) = (self.lane, rest.cost.take());
         if rest == Controls::default() && self.dedup_id.is_none() {
             return Ok(job);
         }
         Err(LanewayError::invalid(
-            "a workflow's job takes only attributes, a group, a delay, a priority, max_attempts and a backoff",
+            "a workflow's job or a child takes only attributes, a group, a delay, a priority, a cost, max_attempts and a backoff",
         ))
     }
 

@@ -12,6 +12,7 @@ use super::retries::{Retries, UNKNOWN_JOB};
 
 const RETRY_REASON: &str = "the handler asked for a retry";
 const POSTPONE_MAX: Duration = Duration::from_secs(3600);
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// What the worker knows of an attempt when its handler ends.
 #[derive(Clone, Copy)]
@@ -56,6 +57,8 @@ pub(super) enum Settlement {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Delay {
     Handler(Duration),
+    /// The handler's, for which the broker also pauses the tenant or the queue.
+    Pause(Duration),
     /// The job was sent with a backoff, which the broker applies.
     Sender,
     /// The worker's backoff, unless the queue's applies.
@@ -90,9 +93,14 @@ impl Attempt {
         let (error, delay) = match failure {
             Failure::Postpone(delay) => return Settlement::Release(Some(delay.min(POSTPONE_MAX))),
             Failure::Sleep(delay) => return Settlement::Sleep(delay),
+            Failure::Suspended => return Settlement::Sleep(Duration::ZERO),
             Failure::DeadLetter(reason) => return Settlement::DeadLetter(reason),
             Failure::Error(error) => (error, None),
-            Failure::RetryAfter(delay) => (RETRY_REASON.to_owned(), Some(delay)),
+            Failure::RetryAfter(delay) => (RETRY_REASON.to_owned(), Some(Delay::Handler(delay))),
+            Failure::PauseAndRetry(delay) => {
+                let delay = Delay::Pause(delay.max(PAUSE_MIN));
+                (RETRY_REASON.to_owned(), Some(delay))
+            }
         };
         // A job that comes back anyway keeps the delay that it asked for.
         if self.retries.is_last_declared() && !(self.retries.keeps_retrying && delay.is_some()) {
@@ -102,9 +110,9 @@ impl Attempt {
         }
     }
 
-    fn nack(self, error: String, requested: Option<Duration>) -> Settlement {
+    fn nack(self, error: String, requested: Option<Delay>) -> Settlement {
         let delay = match requested {
-            Some(delay) => Delay::Handler(delay),
+            Some(delay) => delay,
             None if self.retries.has_backoff => Delay::Sender,
             None => Delay::Worker,
         };

@@ -20,6 +20,7 @@ use crate::encode::to_json;
 use crate::{Call, Client, Cluster, LanewayError};
 
 pub(super) const RESULT_BYTES_MAX: usize = 1 << 20;
+const CHARGE_MAX: u32 = 1_000_000_000;
 const PROGRESS_BYTES_MAX: usize = 4 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +73,7 @@ impl Job {
         &self.0
     }
 
-    /// How often it has returned [`Failure::Sleep`].
+    /// How often it has slept, after a [`Failure::Sleep`] or a wait.
     pub fn sleeps(&self) -> u32 {
         self.record().and_then(|record| record.sleeps).unwrap_or(0)
     }
@@ -130,6 +131,19 @@ impl Job {
         }
     }
 
+    /// Reports what this run has used, which counts towards rates in place of the job's
+    /// [cost](crate::NewMessage::cost). Its calls add up, to at most a billion, and travel with its outcome.
+    pub fn charge(&self, amount: u32) {
+        let lease = &self.0.lease;
+        if let Some(recording) = &lease.recording {
+            recording.charge(amount);
+        } else if self.record().is_some() && lease.takes_costs() {
+            let mut values = lease.reports.values();
+            let total = values.charges.entry(self.0.index).or_default();
+            *total = total.saturating_add(amount).min(CHARGE_MAX);
+        }
+    }
+
     /// The latest progress, which at first is that of an earlier attempt.
     pub fn last_progress<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
         let own = self.0.lease.reports.values().progress.clone();
@@ -153,25 +167,15 @@ impl Job {
         step: &str,
         calls: impl IntoIterator<Item = (K, Call)>,
     ) -> Result<usize, LanewayError> {
-        let (mut page, mut bytes, mut added) = (Vec::new(), 0, 0);
+        let (mut page, mut added) = (Page::default(), 0);
         for (key, call) in calls {
             let mut job = call.into_job(self.cluster()).await?;
             job.key = Some(key.to_string());
-            let attributes = job
-                .attributes
-                .iter()
-                .map(|(name, value)| name.len() + value.len());
-            bytes += job.body.len() + attributes.sum::<usize>();
-            page.push(job);
-            if page.len() == JOBS_PER_REQUEST_MAX || bytes >= PAGE_BYTES_MAX {
-                added += self.add_page(step, std::mem::take(&mut page)).await?;
-                bytes = 0;
+            if page.add(job) {
+                added += self.add_page(step, page.take()).await?;
             }
         }
-        if !page.is_empty() {
-            added += self.add_page(step, page).await?;
-        }
-        Ok(added)
+        Ok(added + self.add_page(step, page.take()).await?)
     }
 
     async fn add_page(&self, step: &str, jobs: Vec<WorkflowJob>) -> Result<usize, LanewayError> {
@@ -185,7 +189,7 @@ impl Job {
         jobs: Vec<WorkflowJob>,
     ) -> Result<Vec<Result<bool, LanewayError>>, LanewayError> {
         let mut request = AddJobsRequest::default();
-        (request.receipt, request.jobs) = (self.0.lease.receipts[self.0.index].clone(), jobs);
+        (request.receipt, request.jobs) = (self.0.receipt().to_owned(), jobs);
         let (cluster, workflow, request) = (self.cluster(), self.own_workflow()?, &request);
         let queues = request.jobs.iter().map(|job| job.queue.as_str()).collect();
         let attempt = move |client: Client| async move { client.add_jobs(workflow, step, request).await };
@@ -234,8 +238,32 @@ impl Job {
             .ok_or_else(|| LanewayError::invalid("this job is not part of a workflow"))
     }
 
-    fn cluster(&self) -> &Cluster {
+    pub(super) fn cluster(&self) -> &Cluster {
         &self.0.lease.worker.queue.cluster
+    }
+}
+
+/// The jobs of one request.
+#[derive(Default)]
+pub(super) struct Page {
+    jobs: Vec<WorkflowJob>,
+    bytes: usize,
+}
+
+impl Page {
+    /// Returns whether the page is full.
+    pub(super) fn add(&mut self, job: WorkflowJob) -> bool {
+        let attributes = job
+            .attributes
+            .iter()
+            .map(|(name, value)| name.len() + value.len());
+        self.bytes += job.body.len() + attributes.sum::<usize>();
+        self.jobs.push(job);
+        self.jobs.len() == JOBS_PER_REQUEST_MAX || self.bytes >= PAGE_BYTES_MAX
+    }
+
+    pub(super) fn take(&mut self) -> Vec<WorkflowJob> {
+        std::mem::take(self).jobs
     }
 }
 

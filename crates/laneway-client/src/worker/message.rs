@@ -166,10 +166,14 @@ impl Message {
     pub fn is_lease_lost(&self) -> bool {
         *self.lease.lost.borrow()
     }
+
+    pub(super) fn receipt(&self) -> &str {
+        &self.lease.receipts[self.index]
+    }
 }
 
-/// Why a handler did not finish its message. `?` makes one from any error, and each but `Postpone` and
-/// `Sleep` uses an attempt.
+/// Why a handler did not finish its message. `?` makes one from any error, and each but `Postpone`,
+/// `Sleep` and `Suspended` uses an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
@@ -189,6 +193,13 @@ pub enum Failure {
     /// The broker keeps the job for this time, at most 366 days, or until [`crate::JobHandle::wake`]. Its
     /// handler then runs again from the start. What cannot sleep, such as a FIFO queue's job, fails instead.
     Sleep(Duration),
+    /// Like `RetryAfter`, and the broker also pauses the message's tenant for that time, or its queue if it
+    /// has none. A lane queue is not paused.
+    PauseAndRetry(Duration),
+    /// A [wait](crate::Job::wait_for) has no outcome yet, so the job sleeps. Pass it on with `?`: the run
+    /// ends like this whatever the handler returns, and its further memos, output and commits fail.
+    #[non_exhaustive]
+    Suspended,
 }
 
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for Failure {

@@ -95,7 +95,7 @@ impl JobWorker {
                     let result = AssertUnwindSafe(finished).catch_unwind().await;
                     // The outcome ends the lease, so the output must be stored first, also after a panic.
                     if let Some(store) = Store::existing(job.message()) {
-                        Box::pin(store.finish()).await?;
+                        Box::pin(store.finish(!matches!(result, Ok(Ok(()))))).await?;
                     }
                     result.unwrap_or_else(|panic| resume_unwind(panic))
                 };

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use laneway_wire::failover::JOB_NAMES_HEADER;
@@ -20,10 +20,11 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::details::Details;
-use super::fate::Settlement;
+use super::fate::{Delay, Settlement};
 use super::log::{Entry, Log, line_bytes, may_refuse_logs};
 use super::message::{Content, Lease};
 use super::split::in_parts;
+use super::store::Store;
 use super::{SECONDS_MAX, Worker};
 use crate::failover::unique_id;
 use crate::handle::{Kind, whole_seconds};
@@ -180,7 +181,7 @@ impl Worker {
             };
             self.fail_refused(
                 client,
-                item_of(&ack.receipt, ack.log.clone()),
+                item_of(&ack.receipt, ack.log.clone(), ack.charge),
                 format!("payload_too_large: {error}"),
             )
             .await?;
@@ -188,9 +189,18 @@ impl Worker {
         Ok(verdicts)
     }
 
-    async fn sleep(&self, client: &Client, item: Value, delay: Duration) -> Verdict {
+    async fn sleep(
+        &self,
+        client: &Client,
+        item: Value,
+        delay: Duration,
+        store: Option<Arc<Store>>,
+    ) -> Verdict {
         let mut sleep = item.clone();
-        sleep["delay"] = whole_seconds(delay).into();
+        match store.filter(|store| store.verdict().is_some()) {
+            Some(suspended) => suspended.state().calls.add_waits_to(&mut sleep),
+            None => sleep["delay"] = whole_seconds(delay).into(),
+        }
         let verdicts = self.settle_whole(client, "sleep", &[sleep]).await;
         match verdicts.and_then(|verdicts| verdicts.into_iter().collect::<Verdict>()) {
             Err(error) if error.code() == "receipt_expired" => Ok(()),
@@ -261,13 +271,16 @@ impl Worker {
         let Some((failure, details)) = failure else {
             return Ok(());
         };
-        let mut item = item_of(&lease.receipts[index], lease.reports.log(index));
+        let mut item = lease.item(index);
         if let Settlement::Sleep(delay) = failure {
-            return Box::pin(self.sleep(&client, item, *delay)).await;
+            return Box::pin(self.sleep(&client, item, *delay, Store::at(lease, index))).await;
         }
         item["error"] = reason(failure).into();
         if let Settlement::Nack(.., Some(reason)) = failure {
             item["reason"] = reason.as_str().into();
+        }
+        if matches!(failure, Settlement::Nack(_, Delay::Pause(_), _)) && lease.takes_costs() {
+            item["pause"] = true.into();
         }
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).min(SECONDS_MAX).into();
@@ -460,20 +473,34 @@ impl Worker {
 }
 
 impl Lease {
-    fn release_item(&self, index: usize, delay: Option<Duration>) -> Value {
-        let log = self.reports.log(index);
-        let is_interrupted = self.reports.values().interrupted == Some(index);
-        if log.is_none() && delay.is_none() && !is_interrupted {
-            return json!(self.receipts[index]);
+    /// Whether the broker takes a charge and a pause. An older one would refuse the outcome with them.
+    pub(super) fn takes_costs(&self) -> bool {
+        static WARNING: Once = Once::new();
+        if !self.hints.takes_costs {
+            WARNING
+                .call_once(|| tracing::warn!("charges and pauses need feature level 10, and are left out"));
         }
-        let mut item = item_of(&self.receipts[index], log);
+        self.hints.takes_costs
+    }
+
+    /// What every outcome of this message carries.
+    fn item(&self, index: usize) -> Value {
+        let charge = self.reports.values().charges.get(&index).copied();
+        item_of(&self.receipts[index], self.reports.log(index), charge)
+    }
+
+    fn release_item(&self, index: usize, delay: Option<Duration>) -> Value {
+        let mut item = self.item(index);
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).into();
         }
-        if is_interrupted {
+        if self.reports.values().interrupted == Some(index) {
             item["interrupted"] = true.into();
         }
-        item
+        match item.as_object() {
+            Some(fields) if fields.len() == 1 => item["receipt"].take(),
+            _ => item,
+        }
     }
 
     /// Waits for the previous request first, so that it cannot arrive after this one.
@@ -534,7 +561,7 @@ impl Lease {
 }
 
 impl Ack {
-    /// A log counts as a result, because only the same requests can carry it.
+    /// A log or a charge counts as a result, because only the same requests can carry it.
     pub(super) fn has_results(&self) -> bool {
         self.result_bytes() > 0
     }
@@ -548,7 +575,8 @@ impl Ack {
         let values = self.lease.reports.values();
         let results = values.results.range(self.messages.clone());
         let logs = values.logs.range(self.messages.clone()).map(|(_, log)| log.bytes);
-        results.map(|(_, result)| result.get().len()).chain(logs).sum()
+        let bytes: usize = results.map(|(_, result)| result.get().len()).chain(logs).sum();
+        bytes + values.charges.range(self.messages.clone()).count()
     }
 }
 
@@ -615,11 +643,15 @@ fn verdict(result: SettleResult) -> Verdict {
     result.error.map_or(Ok(()), |error| Err(error.into()))
 }
 
-fn item_of(receipt: &str, log: Option<DeliveryLog>) -> Value {
-    match log {
-        Some(log) => json!({"receipt": receipt, "log": log}),
-        None => json!({"receipt": receipt}),
+fn item_of(receipt: &str, log: Option<DeliveryLog>, charge: Option<u32>) -> Value {
+    let mut item = json!({"receipt": receipt});
+    if let Some(log) = log {
+        item["log"] = json!(log);
     }
+    if let Some(charge) = charge {
+        item["charge"] = charge.into();
+    }
+    item
 }
 
 fn receipts(acks: &[Ack]) -> Vec<String> {
@@ -637,6 +669,7 @@ fn with_results(acks: &[Ack]) -> Vec<JobAck> {
             let mut ack = JobAck::default();
             (ack.receipt, ack.result) = (lease.receipts[index].clone(), values.results.get(&index).cloned());
             ack.log = values.logs.get_mut(&index).map(Log::take);
+            ack.charge = values.charges.get(&index).copied();
             items.push(ack);
         }
     }

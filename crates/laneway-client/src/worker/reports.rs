@@ -22,6 +22,7 @@ pub(super) struct Reports {
 #[derive(Debug, Default)]
 pub(super) struct Values {
     pub(super) results: BTreeMap<usize, Box<RawValue>>,
+    pub(super) charges: BTreeMap<usize, u32>,
     pub(super) logs: BTreeMap<usize, Log>,
     /// The latest progress of the running job.
     pub(super) progress: Option<(usize, Arc<RawValue>)>,

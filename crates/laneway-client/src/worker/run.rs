@@ -518,6 +518,8 @@ impl Runner {
     ) -> Option<Settlement> {
         let is_committed = self.lease.committed.load(SeqCst) > index;
         let is_cancelled = result.is_none();
+        let verdict = Store::at(&self.lease, index).and_then(|store| store.verdict());
+        let result = result.map(|result| verdict.map_or(result, |verdict| Err((verdict, None))));
         let (ending, details) = match result {
             Some(Ok(())) => (Ending::Returned, None),
             Some(Err((failure, details))) => (Ending::Failed(failure), details),
@@ -592,7 +594,7 @@ impl Runner {
         }
         let delay = match failure {
             Some(Settlement::Release(delay)) => delay,
-            Some(Settlement::Nack(_, Delay::Handler(delay), _)) => Some(delay),
+            Some(Settlement::Nack(_, Delay::Handler(delay) | Delay::Pause(delay), _)) => Some(delay),
             Some(Settlement::Nack(_, Delay::Worker, _)) => self.shared.backoff(lease, self.retries).await,
             _ => None,
         };

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_wire::queues::{
-    APPEND_ENTRIES_MAX, JobAppend, Memo, MemoPage, MemosRequest, NewMemo, OutputEntry,
+    APPEND_ENTRIES_MAX, JobAppend, Memo, MemoPage, MemosRequest, NewMemo, OutputEntry, WaitOutcome,
 };
 use tokio::sync::{Notify, OnceCell, oneshot};
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use super::calls::Calls;
+use super::children::Children;
 use super::message::Lease;
 use super::protocol::Verdict;
 use super::{Failure, Message, Worker};
@@ -31,6 +33,9 @@ const UNSTORED_BYTES_MAX: usize = 1 << 20;
 /// Output waits this long for that of other jobs.
 const LINGER: Duration = Duration::from_millis(10);
 
+/// How long a run that fails or is suspended waits for its calls in flight.
+const CALLS_WAIT_MAX: Duration = Duration::from_secs(300);
+
 /// A half-open range of places in the job's output.
 pub(super) type Span = [u32; 2];
 
@@ -41,6 +46,12 @@ pub(super) enum Entry {
 }
 
 impl Entry {
+    pub(super) fn repeat(spans: &[Span]) -> Self {
+        let mut entry = OutputEntry::default();
+        entry.repeat = spans.to_vec();
+        Self::Output(entry)
+    }
+
     /// About that of its JSON.
     fn bytes(&self) -> usize {
         let (key, value, spans) = match self {
@@ -58,15 +69,17 @@ pub(super) struct Store {
     index: usize,
     state: Mutex<State>,
     has_stored: Notify,
+    is_quiet: Notify,
     memos: OnceCell<BTreeMap<String, Memo>>,
+    /// Those of the job's waits, sorted by key.
+    pub(super) outcomes: OnceCell<Vec<WaitOutcome>>,
+    pub(super) children: OnceCell<Children>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) next_place: u32,
-    /// The keys that this run has used, each with what its running call has emitted.
-    pub(super) used: BTreeMap<String, Vec<Span>>,
-    pub(super) new_keys: usize,
+    pub(super) calls: Calls,
     unstored: VecDeque<Entry>,
     unstored_bytes: usize,
     /// The lengths of the two lists at the broker.
@@ -82,7 +95,7 @@ impl State {
         self.unstored_bytes > UNSTORED_BYTES_MAX
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self) -> Result<(), Failure> {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
@@ -115,7 +128,7 @@ impl Store {
     pub(super) fn of(message: &Message) -> Result<Arc<Self>, Failure> {
         let (lease, record) = (&message.lease, message.content.job.as_deref());
         if lease.recording.is_none() && record.is_none() {
-            let text = "this job has no record for memos or output: send it with keep";
+            let text = "this job has no record for memos, waits or output: send it with keep";
             return Err(LanewayError::new("no_record", text).into());
         }
         let mut values = lease.reports.values();
@@ -142,8 +155,17 @@ impl Store {
 
     /// That of this message, if its handler has used one.
     pub(super) fn existing(message: &Message) -> Option<Arc<Self>> {
-        let store = message.lease.reports.values().store.clone();
-        store.filter(|store| store.index == message.index)
+        Self::at(&message.lease, message.index)
+    }
+
+    pub(super) fn at(lease: &Lease, index: usize) -> Option<Arc<Self>> {
+        let store = lease.reports.values().store.clone();
+        store.filter(|store| store.index == index)
+    }
+
+    /// How the run ends whatever its handler returns, if that is decided.
+    pub(super) fn verdict(&self) -> Option<Failure> {
+        self.state().calls.verdict.clone()
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -156,7 +178,9 @@ impl Store {
             let record = message.content.job.as_deref();
             let memos = match &message.lease.recording {
                 Some(recording) => recording.stored_memos(),
-                None if record.is_some_and(|record| record.memos > Some(0)) => read_memos(message).await?,
+                None if record.is_some_and(|record| record.memos > Some(0)) => {
+                    read_memos(message, false).await?.memos
+                }
                 None => Vec::new(),
             };
             Ok(memos.into_iter().map(|memo| (memo.key.clone(), memo)).collect())
@@ -172,11 +196,11 @@ impl Store {
         entry: Entry,
     ) -> Result<(), Failure> {
         state.check()?;
+        state.next_place += u32::from(matches!(entry, Entry::Output(_)));
         if let Some(recording) = &message.lease.recording {
             recording.store(entry);
             return Ok(());
         }
-        state.next_place += u32::from(matches!(entry, Entry::Output(_)));
         state.unstored_bytes += entry.bytes();
         state.unstored.push_back(entry);
         if state.unstored.len() == 1 {
@@ -202,10 +226,42 @@ impl Store {
         }
     }
 
-    /// The same, once the handler has returned.
-    pub(super) async fn finish(&self) -> Result<(), Failure> {
+    /// The same, once the handler has returned. If another run will follow, the tasks that the handler has
+    /// spawned first finish their calls, so that it does not repeat them.
+    pub(super) async fn finish(&self, has_failed: bool) -> Result<(), Failure> {
+        if has_failed || self.verdict().is_some() {
+            self.state().calls.is_closing = true;
+            self.until_quiet().await;
+        }
         self.state().has_returned = true;
-        self.flush().await
+        self.flush().await?;
+        self.verdict().map_or(Ok(()), Err)
+    }
+
+    /// Waits, within a bound, until no call in flight can store anything more.
+    pub(super) async fn until_quiet(&self) {
+        let is_quiet = || {
+            let state = self.state();
+            state.calls.is_quiet() || state.failure.is_some()
+        };
+        let quiet = async {
+            loop {
+                let changed = self.is_quiet.notified();
+                if is_quiet() {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        if !is_quiet() && timeout(CALLS_WAIT_MAX, quiet).await.is_err() {
+            tracing::warn!("a job no longer waits for its calls in flight, so its next run repeats them");
+        }
+    }
+
+    pub(super) fn notify_if_quiet(&self, calls: &Calls) {
+        if calls.is_quiet() {
+            self.is_quiet.notify_waiters();
+        }
     }
 
     /// Whether the lease's running job only waits for the broker, which is no reason to time it out.
@@ -220,27 +276,40 @@ impl Store {
     fn end(&self, failure: Failure) -> Failure {
         let failure = self.state().failure.get_or_insert(failure).clone();
         self.has_stored.notify_waiters();
+        self.is_quiet.notify_waiters();
         failure
     }
 
+    /// Like [`Self::fail`], for a wait or children. Another attempt would make the same invalid request.
+    pub(super) fn refuse(&self, message: &Message, error: LanewayError) -> Failure {
+        if error.code() == "invalid_request" {
+            return self.state().calls.give_up(error.to_string());
+        }
+        self.fail(message, error)
+    }
+
     fn fail(&self, message: &Message, error: LanewayError) -> Failure {
-        self.end(match error.code() {
+        let failure = self.end(match error.code() {
             "receipt_expired" | "invalid_receipt" => {
                 message.lease.lose();
                 Failure::Postpone(Duration::ZERO)
             }
-            // Another attempt would meet the same limit.
-            code if code == "payload_too_large" || error.is_too_large() => {
+            // Another attempt would meet the same limit, or have its value refused again.
+            code if code == "payload_too_large" || matches!(error.status(), Some(400 | 413)) => {
                 Failure::DeadLetter(error.to_string())
             }
             _ => error.into(),
-        })
+        });
+        // A job must not sleep with its output missing.
+        let mut state = self.state();
+        state.calls.verdict.take_if(|it| *it == Failure::Suspended);
+        failure
     }
 
     async fn write(self: Arc<Self>, message: Message) {
         let (worker, mut backoff) = (&message.lease.worker, Backoff::default());
         loop {
-            let (items, bytes) = self.state().next_items(&message.lease.receipts[message.index]);
+            let (items, bytes) = self.state().next_items(message.receipt());
             while let Err(error) = worker.append(&items, bytes).await {
                 if !error.is_transient() {
                     self.fail(&message, error);
@@ -278,22 +347,24 @@ impl Drop for Closer<'_> {
     }
 }
 
-fn ended() -> Failure {
+pub(super) fn ended() -> Failure {
     Failure::Error("the job's handler has ended, so it can store no more".to_owned())
 }
 
-async fn read_memos(message: &Message) -> Result<Vec<Memo>, LanewayError> {
-    let (queue, mut memos) = (&message.lease.worker.queue, Vec::new());
+/// All pages of the job's memos, or else of the outcomes of its `waits`.
+pub(super) async fn read_memos(message: &Message, waits: bool) -> Result<MemoPage, LanewayError> {
+    let (queue, mut all) = (&message.lease.worker.queue, MemoPage::default());
     let (path, mut request) = (&queue.path("memos"), MemosRequest::default());
-    request.receipt.clone_from(&message.lease.receipts[message.index]);
+    (request.receipt, request.waits) = (message.receipt().to_owned(), waits);
     loop {
         let body = &request;
         let read = |client: Client| async move { client.post::<MemoPage>(path, body).await };
         let page = queue.cluster.retry(None, None, read).await?;
-        memos.extend(page.memos);
+        all.memos.extend(page.memos);
+        all.outcomes.extend(page.outcomes);
         request.cursor = page.next_cursor;
         if request.cursor.is_none() {
-            return Ok(memos);
+            return Ok(all);
         }
     }
 }
@@ -353,8 +424,21 @@ impl Worker {
     }
 
     async fn post_appends(&self, items: &[JobAppend]) -> Vec<Verdict> {
+        match self.post_together(items).await {
+            // One value that the broker cannot read must not fail the other jobs.
+            Err(error) if error.status() == Some(400) && items.len() > 1 => {
+                let mut verdicts = Vec::new();
+                for item in items.chunks(1) {
+                    verdicts.push(self.post_together(item).await.and_then(Verdict::from_iter));
+                }
+                verdicts
+            }
+            result => result.unwrap_or_else(|error| vec![Err(error); items.len()]),
+        }
+    }
+
+    async fn post_together(&self, items: &[JobAppend]) -> Result<Vec<Verdict>, LanewayError> {
         let post = |client: Client| async move { self.settle(&client, "append", items).await };
-        let result = Box::pin(self.queue.cluster.request_without_backoff(post)).await;
-        result.unwrap_or_else(|error| vec![Err(error); items.len()])
+        Box::pin(self.queue.cluster.request_without_backoff(post)).await
     }
 }

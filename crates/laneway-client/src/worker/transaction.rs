@@ -264,6 +264,10 @@ impl<'a> Transaction<'a> {
             sends.push(Outgoing::new(&queue, message).await?);
         }
         let kv = self.kv.into_iter().collect::<Result<_, _>>()?;
+        if Store::existing(self.message).is_some_and(|store| store.verdict().is_some()) {
+            let text = "the job waits or has failed, so this run commits nothing";
+            return Err(LanewayError::new("ack_rejected", text));
+        }
         if let Some(recording) = &lease.recording {
             let sent = sends.into_iter().map(Outgoing::into_recorded);
             let commit = Commit {

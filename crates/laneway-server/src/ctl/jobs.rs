@@ -3,6 +3,7 @@
 mod actions;
 mod damage;
 mod delete;
+mod family;
 mod follow;
 mod holds;
 mod list;
@@ -53,12 +54,13 @@ pub(super) enum JobCommand {
         #[arg(long)]
         day: bool,
     },
-    /// Show a job's state, arguments, attempts, memos, result and error.
+    /// Show a job's state, arguments, attempts, memos, waits, children, result and error.
     #[command(alias = "show")]
     Get { id: String },
     /// Wait for a job's end, and show it. Exits 4 unless it succeeded, and 5 if --max-wait passes first.
     Wait(WaitArgs),
-    /// Print a job's events until its end: starts, output, progress and log. Exits 4 unless it succeeded.
+    /// Print a job's events until its end: starts, output, waits, progress and log. Exits 4 unless it
+    /// succeeded.
     Follow {
         id: String,
         /// Begin after the event with this id, as --json shows it.
@@ -79,6 +81,9 @@ pub(super) enum JobCommand {
         /// The job's signal as JSON, such as true or '"yes"' [default: null].
         #[arg(value_parser = json_value, allow_negative_numbers = true)]
         value: Option<Box<RawValue>>,
+        /// Give the value to the job's wait of this name. The first value wins, and a later one exits 1.
+        #[arg(long)]
+        name: Option<String>,
     },
     /// Cancel a job, or all that match a filter and have not ended. Running ones are cancelled too.
     Cancel {
@@ -179,9 +184,16 @@ impl JobCommand {
                 let job = &client.job(id, Duration::ZERO).await?;
                 let holds = Holds::read(client, std::slice::from_ref(job), json).await;
                 let memos = follow::memos(client, job).await;
-                return shown(json, &follow::WithMemos { job, memos }, |it| {
-                    describe_job(it.job, &holds) + &follow::describe_memos(&it.memos)
-                });
+                let child_page = family::children(client, job).await;
+                return shown(
+                    json,
+                    &follow::Detailed {
+                        job,
+                        memos,
+                        child_page,
+                    },
+                    |it| it.describe(&holds),
+                );
             }
             Self::Follow { id, after } => return follow::follow(client, id, after.as_deref(), json).await,
             Self::Cancel { id: Some(id), .. } => client.cancel_job(id).await?,
@@ -207,7 +219,9 @@ impl JobCommand {
                     .unique_job(unique_key, group.as_deref())
                     .await?
             }
-            Self::Wake { id, value } => return wake(client, id, value.clone(), json).await,
+            Self::Wake { id, value, name } => {
+                return wake(client, id, name.clone(), value.clone(), json).await;
+            }
             Self::List(args) => return args.run(client, json).await,
             Self::Names { queue, day } => return list::names(client, queue, *day, json).await,
             Self::Delete { id: Some(id), .. } => return delete::one_job(id, client, json, yes).await,
@@ -234,9 +248,15 @@ impl JobCommand {
     }
 }
 
-async fn wake(client: &Client, id: &str, signal: Option<Box<RawValue>>, json: bool) -> Result<String> {
+async fn wake(
+    client: &Client,
+    id: &str,
+    name: Option<String>,
+    signal: Option<Box<RawValue>>,
+    json: bool,
+) -> Result<String> {
     let mut request = WakeRequest::default();
-    request.signal = signal;
+    (request.name, request.signal) = (name, signal);
     client
         .with_request_id(&random_id())
         .wake_job(id, &request)
@@ -365,6 +385,13 @@ fn describe_job(job: &Job, holds: &Holds) -> String {
         .arguments
         .as_ref()
         .map(|text| text.replace(['\n', '\r', '\t'], " ") + cut);
+    let parent = job
+        .parent
+        .as_ref()
+        .map(|it| format!("{} as {}[{}]", it.id, it.key, it.index));
+    let waits = family::describe_waits(&job.waits);
+    let waiting_for = job.waiting_for.map(|wait| wait.as_str().to_owned());
+    let number = |number: Option<u32>| number.map(|number| number.to_string());
     let mut text = String::new();
     add_facts(
         &mut text,
@@ -376,27 +403,26 @@ fn describe_job(job: &Job, holds: &Holds) -> String {
             ("message", Some(&job.message_id)),
             ("workflow", job.workflow.as_ref()),
             ("step", job.step.as_ref()),
+            ("parent", parent.as_ref()),
+            ("children", number(job.children).as_ref()),
             ("state", Some(&job.state.as_str().to_owned())),
             (
                 "reason",
                 job.reason.map(|reason| reason.as_str().to_owned()).as_ref(),
             ),
-            (
-                "waiting for",
-                job.waiting_for.map(|wait| wait.as_str().to_owned()).as_ref(),
-            ),
+            ("waiting for", waits.as_ref().or(waiting_for.as_ref())),
             ("held by", holds.of(job).as_ref()),
             (
                 if job.sleeping { "sleeps until" } else { "due" },
-                job.due_at.as_ref(),
+                job.due_at.as_ref().filter(|_| waits.is_none()),
             ),
             ("attempts", Some(&job.attempts.to_string())),
-            (
-                "max attempts",
-                job.max_attempts.map(|max| max.to_string()).as_ref(),
-            ),
+            ("max attempts", number(job.max_attempts).as_ref()),
+            ("cost", number(job.cost).as_ref()),
+            ("charged", number(job.charged).as_ref()),
             ("worker", job.worker.as_ref()),
             ("sent", Some(&job.sent_at)),
+            ("replayed", job.replayed_at.as_ref()),
             ("started", job.started_at.as_ref()),
             ("ended", job.ended_at.as_ref()),
             ("took", job.duration.map(seconds).as_ref()),
@@ -419,7 +445,12 @@ fn describe_attempts(job: &Job) -> String {
             attempt.attempt.to_string(),
             attempt.started_at.clone(),
             attempt.worker.clone().unwrap_or_default(),
-            attempt.outcome.as_str().to_owned(),
+            if attempt.slept {
+                "slept"
+            } else {
+                attempt.outcome.as_str()
+            }
+            .to_owned(),
             attempt.error.clone().unwrap_or_default(),
         ]);
     }

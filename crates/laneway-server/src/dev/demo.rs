@@ -51,7 +51,7 @@ enum Role {
     Reader(&'static str),
     /// Sends and runs the jobs of several tenants.
     Exporter,
-    /// Sends and runs jobs that store memos and emit text.
+    /// Sends and runs jobs that wait for an approval and for children.
     Agent,
 }
 
@@ -112,7 +112,6 @@ async fn create_all(client: &Client) -> Result<()> {
         json!({"name": EMAILS, "redrive": redrive}),
         json!({"name": LABELS, "retention": 3600, "limits": {"rate": {"count": 2, "per": 1}}}),
         json!({"name": REPORTS, "retention": 3600}),
-        json!({"name": AGENTS, "retention": 3600}),
     ] {
         unless_changed(client.declare_message_queue(&from_value(queue)?).await)?;
     }
@@ -166,7 +165,7 @@ impl Role {
                 Self::Warehouse => (ship(client, round).await, 30_000),
                 Self::Reader(queue) => (consume(client, queue).await, 50),
                 Self::Exporter => (Box::pin(tenants::run(clients.clone())).await, 0),
-                Self::Agent => (Box::pin(agent::work(client, round)).await, 200),
+                Self::Agent => (Box::pin(agent::run(clients.clone())).await, 0),
             };
             match result {
                 Ok(()) => sleep(Duration::from_millis(pause_ms)).await,

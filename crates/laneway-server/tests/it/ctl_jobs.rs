@@ -91,6 +91,8 @@ async fn job_is_followed_and_replayed_without_its_memos() {
     )
     .await;
     assert!(ctl.run(4, &format!("job follow {id}"), "").contains("failed"));
+    let text = ctl.command(&format!("job follow {id}")).output().unwrap().stdout;
+    assert!(String::from_utf8_lossy(&text).contains("\noutput   \"hi\"\n"));
     let events = ctl
         .command(&format!("job follow {id} --json"))
         .output()
@@ -113,10 +115,77 @@ async fn job_is_followed_and_replayed_without_its_memos() {
     .await;
     let events = ctl.ok(&format!("job follow {id}"));
     assert!(
-        events.contains("\noutput   \"hi\"\nstart    attempt 2 at "),
+        events.contains("\nstart    attempt 2 at ") && !events.contains("output"),
         "{events}"
     );
     assert!(events.ends_with("\nend      succeeded 7\n"), "{events}");
+}
+
+#[tokio::test]
+async fn waits_children_and_costs_are_shown_and_a_wait_is_woken_by_name() {
+    let ctl = Ctl::start();
+    let id = ctl.ok("job send q answer --cost 40");
+    let id = id.trim();
+    let http = Http::ready(ctl.json("context list")[0]["url"].as_str().unwrap(), "").await;
+    let post = async |verb: &str, body: serde_json::Value| {
+        http.expect(200, &format!("POST /v1/queues/q/{verb} {body}"))
+            .await
+    };
+    let receive = async || {
+        post("receive", json!({"waitTime": 30, "visibilityTimeout": 600})).await["messages"][0]["receipt"]
+            .take()
+    };
+    let receipt = receive().await;
+    let jobs = [json!({"queue": "q", "body": "{}"})];
+    let sent = post(
+        "children",
+        json!({"receipt": receipt, "key": "read", "count": 1, "jobs": jobs}),
+    )
+    .await;
+    let child = sent["jobs"][0]["id"].as_str().unwrap();
+    let waits = json!([{"key": "approval", "timeout": 600}, {"key": "read", "kind": "children"}]);
+    post(
+        "sleep",
+        json!({"receipts": [{"receipt": receipt, "waits": waits, "charge": 25}]}),
+    )
+    .await;
+
+    let words = |text: String| Vec::from_iter(text.split_whitespace()).join(" ");
+    let shown = words(ctl.ok(&format!("job get {id}")));
+    for part in [
+        "the wake \"approval\" until 2",
+        "the children \"read\"",
+        "cost 40 charged 25",
+        &format!("{child} read[0] q"),
+        "0 of the 1 children",
+    ] {
+        assert!(shown.contains(part), "{part}: {shown}");
+    }
+    assert!(words(ctl.ok(&format!("job get {child}"))).contains(&format!("parent {id} as read[0]")));
+
+    // A retry's pause ends by itself, so a file must not keep it.
+    let nack = json!({"receipt": receive().await, "delay": 600, "pause": true});
+    post("nack", json!({"receipts": [nack]})).await;
+    eventually(|| (ctl.json("queue get q")["pauseReason"] == "retry").then_some(()));
+    assert!(!ctl.ok("export").contains("pause"));
+    ctl.ok("queue resume q");
+
+    let wake = format!("job wake {id} true --name approval");
+    ctl.ok(&wake);
+    assert!(ctl.run(1, &wake, "").contains("already_woken"));
+    post("ack", json!({"receipts": [{"receipt": receive().await}]})).await;
+    assert!(
+        ctl.ok(&format!("job follow {id}"))
+            .contains("\nresume   attempt 1 at ")
+    );
+    assert!(ctl.ok(&format!("job get {id}")).contains(" slept"));
+
+    let debounce = "--unique-key k --on-duplicate replace --delay 1h --debounce-max-wait 1s";
+    let get = format!(
+        "job get {}",
+        ctl.ok(&format!("job send q index {debounce}")).trim()
+    );
+    eventually(|| (ctl.json(&get)["state"] == "ready").then_some(()));
 }
 
 #[test]

@@ -54,7 +54,8 @@ async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
         .collect();
     assert_eq!(attempts, [1, 1, 2, 2]);
 
-    let agents = http.until(200, "answer", "GET /v1/jobs?queue=demo-agents").await;
+    let answered = "GET /v1/jobs?queue=demo-agents&name=answer&state=succeeded";
+    let agents = http.until(200, r#""children":3"#, answered).await;
     let memos = format!("GET /v1/jobs/{}/memos", agents["jobs"][0]["id"].as_str().unwrap());
-    http.until(200, "track the parcel", &memos).await;
+    http.until(200, "find the order", &memos).await;
 }

@@ -60,6 +60,7 @@ mod library_own_queue;
 mod library_requests;
 mod library_sleep;
 mod library_state;
+mod library_waits;
 mod live_workers;
 mod logging;
 mod metrics_reference;

@@ -59,7 +59,7 @@ fn shared_cases() {
         let (verb, delay) = match fate.settlement {
             Settlement::Ack => ("ack", Value::Null),
             Settlement::Release(delay) => ("release", delay.map_or(Value::Null, millis)),
-            Settlement::Nack(_, Delay::Handler(delay), _) => ("nack", millis(delay)),
+            Settlement::Nack(_, Delay::Handler(delay) | Delay::Pause(delay), _) => ("nack", millis(delay)),
             Settlement::Nack(_, Delay::Sender, _) => ("nack", Value::Null),
             Settlement::Nack(_, Delay::Worker, _) => ("nack", case["workerBackoffMs"].clone()),
             Settlement::DeadLetter(_) => ("dead-letter", Value::Null),

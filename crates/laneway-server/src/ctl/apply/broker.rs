@@ -173,6 +173,11 @@ impl Live {
         let id = take(&mut fields, &READ_ONLY).remove("id").unwrap_or_default();
         let id = id.as_str().unwrap_or_default().to_owned();
         fields.retain(|name, value| !value.is_null() && (name != "pending" || *value == true));
+        // The pause that a retry has asked for ends by itself, so it is no setting.
+        if fields.remove("pauseReason").is_some() {
+            fields.remove("pausedUntil");
+            fields.insert("paused".to_owned(), false.into());
+        }
         // SNS accepts a delivery policy for a queue, where it has no effect and `retry` is refused.
         if kind == Kind::Subscription && !fields.contains_key("url") {
             fields.remove("retry");

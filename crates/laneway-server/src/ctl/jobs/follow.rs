@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use laneway_client::wire::workflows::{Job, JobEvent, JobEventKind, JobMemo, JobState};
+use laneway_client::wire::workflows::{ChildPage, Job, JobEvent, JobEventKind, JobMemo, JobState};
 use laneway_client::{Client, ClientError, JobEventStream};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use super::one_line;
+use super::family::{describe_children, describe_waits};
+use super::holds::Holds;
+use super::{describe_job, one_line};
 use crate::ctl::printed;
 use crate::ctl::retry::{POLL_INTERVAL, is_transient, retrying};
 use crate::ctl::table::Table;
@@ -64,11 +66,15 @@ fn exit_for(state: JobState) -> Result<String> {
 fn describe(event: &JobEvent) -> String {
     let value = || one_line(event.value.as_deref()).unwrap_or_else(|| "null".to_owned());
     let text = match event.kind {
-        JobEventKind::Start => format!(
+        JobEventKind::Start | JobEventKind::Resume => format!(
             "attempt {} at {}",
             event.attempt.unwrap_or_default(),
             event.at.as_deref().unwrap_or_default()
         ),
+        JobEventKind::Wait => match describe_waits(&event.waits) {
+            Some(waits) => format!("for {waits}"),
+            None => format!("until {}", event.at.as_deref().unwrap_or_default()),
+        },
         JobEventKind::Log => event.text.clone().unwrap_or_default(),
         JobEventKind::End => {
             let state = event.state.map(|state| state.as_str().to_owned());
@@ -87,11 +93,21 @@ fn describe(event: &JobEvent) -> String {
 
 /// A job as `job get` shows it.
 #[derive(Serialize)]
-pub(super) struct WithMemos<'a> {
+#[serde(rename_all = "camelCase")]
+pub(super) struct Detailed<'a> {
     #[serde(flatten)]
     pub(super) job: &'a Job,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) memos: Vec<JobMemo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) child_page: Option<ChildPage>,
+}
+
+impl Detailed<'_> {
+    pub(super) fn describe(&self, holds: &Holds) -> String {
+        let children = self.child_page.as_ref().map(describe_children);
+        describe_job(self.job, holds) + &describe_memos(&self.memos) + &children.unwrap_or_default()
+    }
 }
 
 /// The rest of a job stays readable if this fails, as it does without the key of its memos.
@@ -116,7 +132,7 @@ pub(super) async fn memos(client: &Client, job: &Job) -> Vec<JobMemo> {
     all
 }
 
-pub(super) fn describe_memos(memos: &[JobMemo]) -> String {
+fn describe_memos(memos: &[JobMemo]) -> String {
     if memos.is_empty() {
         return String::new();
     }

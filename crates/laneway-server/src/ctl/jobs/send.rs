@@ -50,6 +50,12 @@ pub(crate) struct SendArgs {
     /// ignore (the default), or replace the waiting job's arguments and time.
     #[arg(long, value_name = "ACTION", requires = "unique_key")]
     on_duplicate: Option<OnDuplicate>,
+    /// How long replacements can postpone the job, counted from the first send that they replace.
+    #[arg(long, value_name = "DURATION", value_parser = flags::seconds, requires = "on_duplicate")]
+    debounce_max_wait: Option<u32>,
+    /// What each run counts towards the rates of its queue and tenant [default: 1].
+    #[arg(long)]
+    cost: Option<u32>,
     /// Time after which the job expires, counted from when it is due.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     ttl: Option<u32>,
@@ -91,6 +97,7 @@ impl SendArgs {
         (job.unique_key, job.on_duplicate) = (self.unique_key.clone(), self.on_duplicate);
         (job.priority, job.ttl, job.keep) = (self.priority, self.ttl, self.keep);
         (job.job_id, job.max_attempts) = (self.job_id.clone(), self.max_attempts);
+        (job.cost, job.max_wait) = (self.cost, self.debounce_max_wait);
         job
     }
 }

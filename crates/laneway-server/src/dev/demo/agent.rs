@@ -1,121 +1,99 @@
-//! The demo's agent, a job that stores memos and emits its answer. It calls the routes as a worker without a
-//! library does. Some first attempts fail halfway, and the second then skips the stored steps.
+//! The demo's agent: a job that stores a step, waits for an approval, runs children and streams its answer.
+//! The demo approves every other job, and leaves the rest to the user.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::future::pending;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use laneway_client::Client;
-use laneway_client::wire::limits::WORKER_HEADER;
-use serde_json::{Value, json};
+use anyhow::Result;
+use laneway_client::wire::queues::QueueSettings;
+use laneway_client::{Client, Cluster, Failure, Job, NamedJob};
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::CUSTOMERS;
 
 pub(super) const AGENTS: &str = "demo-agents";
 
-const LEASE_SECONDS: u32 = 30;
-const STEPS: [&str; 3] = ["find the order", "track the parcel", "read the refund policy"];
+const APPROVAL: &str = "approval";
+const APPROVAL_TIMEOUT: Duration = Duration::from_secs(600);
+const ANSWER: &str = "A storm closed the depot for a day, so your order is late. It should arrive before 6 pm. \
+                      Because we missed the date that we promised, we have refunded the cost of shipping.";
 
-struct Queue {
-    http: reqwest::Client,
-    url: String,
+#[derive(Serialize, Deserialize)]
+struct Complaint {
+    order: usize,
+    customer: String,
 }
 
-/// One attempt of a job.
-struct Run<'a> {
-    queue: &'a Queue,
-    receipt: &'a Value,
-    /// The places of the next output and the next memo.
-    outputs: u64,
-    memos: u64,
-    log: Vec<Value>,
+#[derive(Serialize, Deserialize)]
+struct Parcel {
+    number: String,
 }
 
-/// Runs one attempt, or sends a job if none is ready.
-pub(super) async fn work(client: &Client, round: usize) -> Result<()> {
-    let http = reqwest::Client::builder().no_proxy();
-    let queue = Queue {
-        http: http.timeout(Duration::from_secs(10)).build()?,
-        url: format!("{}/v1/queues/{AGENTS}", client.base()),
-    };
-    let received = queue.post("receive", json!({"visibilityTimeout": LEASE_SECONDS}));
-    let message = received.await?["messages"][0].clone();
-    if message.is_null() {
-        let customer = CUSTOMERS[round % CUSTOMERS.len()];
-        let arguments = json!({"order": 17 + round, "customer": customer, "question": "Where is my parcel?"});
-        let job = json!({"name": "answer", "arguments": arguments, "keep": "1h"});
-        return queue.post("jobs", job).await.map(drop);
-    }
-    let mut run = Run {
-        queue: &queue,
-        receipt: &message["receipt"],
-        outputs: message["job"]["outputs"].as_u64().unwrap_or(0),
-        memos: message["job"]["memos"].as_u64().unwrap_or(0),
-        log: Vec::new(),
-    };
-    let arguments: Value =
-        serde_json::from_str(message["body"].as_str().unwrap_or_default()).unwrap_or_default();
-    run.answer(
-        arguments["order"].as_u64().unwrap_or(0),
-        message["receiveCount"] == 1,
-    )
-    .await
-}
-
-impl Queue {
-    async fn post(&self, route: &str, body: Value) -> Result<Value> {
-        let request = self.http.post(format!("{}/{route}", self.url)).json(&body);
-        let request = request.header(WORKER_HEADER, "id=demo-agent&host=demo");
-        Ok(request.send().await?.error_for_status()?.json().await?)
+/// Runs until a request fails.
+pub(super) async fn run(clients: Vec<Client>) -> Result<()> {
+    let queue = Cluster::new(clients)?.message_queue(AGENTS);
+    Box::pin(queue.create_for_jobs(&QueueSettings::default())).await?;
+    let (answer_job, track_job) = (queue.job("answer"), queue.job("track"));
+    let worker = queue.worker().concurrency(8).job(&track_job, track);
+    let worker = worker.job(&answer_job, move |job, complaint| {
+        Box::pin(answer(job, complaint, track_job.clone()))
+    });
+    tokio::select! {
+        ended = Box::pin(worker.run(pending())) => Ok(ended?),
+        ended = Box::pin(send(&answer_job)) => ended,
     }
 }
 
-impl Run<'_> {
-    async fn answer(&mut self, order: u64, is_first: bool) -> Result<()> {
-        let stored = self.queue.post("memos", json!({"receipt": self.receipt})).await?;
-        for step in STEPS {
-            let mut memos = stored["memos"].as_array().into_iter().flatten();
-            if memos.any(|memo| memo["key"] == step) {
-                self.report(&format!("skipping the stored step: {step}")).await?;
-                continue;
-            }
-            self.report(step).await?;
-            sleep(Duration::from_secs(1)).await;
-            let memo = json!({"key": step, "value": {"order": order, "source": step}});
-            self.send("append", json!({"at": self.memos, "memos": [memo]}))
-                .await?;
-            self.memos += 1;
+async fn send(job: &NamedJob<Complaint, bool>) -> Result<()> {
+    for (order, customer) in (18_usize..).zip(CUSTOMERS.iter().cycle()) {
+        let customer = (*customer).to_owned();
+        let complaint = Complaint { order, customer };
+        let sent =
+            Box::pin(job.send_with(&complaint, |message| message.keep(Duration::from_secs(3600)))).await?;
+        sleep(Duration::from_secs(5)).await;
+        if order.is_multiple_of(2) {
+            Box::pin(sent.wake_named(APPROVAL, &true)).await?;
         }
-        self.report("writing the answer").await?;
-        let text = format!(
-            "Order {order} left our warehouse on Monday, and reached the carrier's depot the same evening. A storm closed the depot for a day, so the parcel is late.\n\nIt is now on a van, and should arrive before 6 pm. Because we missed the date that we promised, we have refunded the cost of shipping."
-        );
-        for (at, word) in text.split_inclusive(' ').enumerate() {
-            if at == 20 && is_first && order % 2 == 1 {
-                let failure = json!({"delay": 0, "error": "the model is overloaded"});
-                return self.send("nack", failure).await;
-            }
-            self.send("append", json!({"at": self.outputs, "output": [{"value": word}]}))
-                .await?;
-            self.outputs += 1;
-            sleep(Duration::from_millis(200)).await;
-        }
-        self.send("ack", json!({"result": {"refunded": true}})).await
+        sleep(Duration::from_secs(5)).await;
     }
+    Ok(())
+}
 
-    /// Sets the progress and logs it, which also renews the lease.
-    async fn report(&mut self, text: &str) -> Result<()> {
-        let now_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
-        self.log.push(json!({"atMs": now_ms, "text": text}));
-        let change =
-            json!({"visibilityTimeout": LEASE_SECONDS, "progress": text, "log": {"lines": self.log}});
-        self.send("visibility", change).await
+/// Returns whether it has refunded the shipping.
+async fn answer(job: Job, complaint: Complaint, track: NamedJob<Parcel, String>) -> Result<bool, Failure> {
+    let order = complaint.order;
+    let find = async {
+        job.log(format!("looking up order {order} of {}", complaint.customer));
+        say(&job, &format!("Order {order} has three parcels, and is late. ")).await?;
+        Ok::<_, Failure>(["A", "B", "C"].map(|letter| format!("{order}-{letter}")))
+    };
+    let numbers = job.memo("find the order", find).await?;
+    job.emit("A refund needs an approval.\n\n").await?;
+    if job.wait_for(APPROVAL, APPROVAL_TIMEOUT).await? != Some(true) {
+        job.emit("The refund was not approved.").await?;
+        return Ok(false);
     }
+    let calls = numbers.map(|number| track.call(&Parcel { number }));
+    for place in job.children::<String>("track the parcels", calls).await? {
+        job.emit(&format!("{place}\n")).await?;
+    }
+    job.emit("\n").await?;
+    say(&job, ANSWER).await?;
+    Ok(true)
+}
 
-    async fn send(&self, route: &str, mut item: Value) -> Result<()> {
-        item["receipt"] = self.receipt.clone();
-        let response = self.queue.post(route, json!({"receipts": [item]})).await?;
-        ensure!(response["results"][0]["ok"] == true, "{route} failed: {response}");
-        Ok(())
+async fn track(job: Job, Parcel { number }: Parcel) -> Result<String, Failure> {
+    job.log(format!("asking the carrier for parcel {number}"));
+    sleep(Duration::from_secs(2)).await;
+    Ok(format!("Parcel {number} is on a van."))
+}
+
+/// Emits at the pace of a model.
+async fn say(job: &Job, text: &str) -> Result<(), Failure> {
+    for word in text.split_inclusive(' ') {
+        job.emit(word).await?;
+        sleep(Duration::from_millis(200)).await;
     }
+    Ok(())
 }
