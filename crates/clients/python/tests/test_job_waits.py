@@ -128,6 +128,43 @@ def test_a_lost_response_does_not_make_a_wake_a_duplicate(proxy, proxied, name):
     assert handle.wake(True, name="approval")
 
 
+@each_mode
+def test_a_click_after_the_jobs_end_is_told_that_it_changed_nothing(queue, mode):
+    @queue.job
+    def work(job):
+        return job.wait_for("approval")
+
+    with mode(queue):
+        reach(handle := work.send(), "approval")
+        assert handle.wake("yes", name="approval")
+        assert handle.result(timeout=WAIT) == "yes"
+        assert handle.wake("no", name="approval") is False
+
+
+def test_a_parent_whose_children_find_no_room_frees_its_handler(proxy, proxied, name):
+    queue, runs = proxied.message_queue(name), []
+
+    @queue.job
+    def make_room(job):
+        proxy.respond = lambda request: request.forward()
+        return 1
+
+    @queue.job(max_attempts=1)
+    def parent(job):
+        runs.append(job.attempt)
+        return job.child("child", make_room.call())
+
+    full = 429, b'{"error": {"code": "limit_reached", "message": "full"}}'
+    proxy.respond = lambda request: full if request.path.endswith("/children") else request.forward()
+    with working(queue, concurrency=1):
+        handle = parent.send()
+        wait_until(lambda: handle.status().get("sleeping"))
+        assert waits_of(handle) == []
+        assert make_room.send().result(timeout=WAIT) == 1
+        assert handle.result(timeout=WAIT) == 1
+    assert set(runs) == {1}
+
+
 def test_timeouts_follow_the_brokers_clock_and_refuse_a_late_value(name):
     with dev_broker() as broker, laneway.Client(broker) as client:
         queue = client.message_queue(name)

@@ -117,9 +117,9 @@ class JobHandle(Generic[R]):
     def wake(self, signal: object = None, *, name: str | None = None) -> bool:
         """Gives up to 64 KiB of JSON to the job's `wait_for(name)`, even before the job gets there.
 
-        It returns false and changes nothing if that wait already has a value or has timed out. Without a
-        `name`, it ends the job's `Sleep`, or else its next one, and gives it up to 4 KiB as `job.signal`.
-        Raises an error with the code `job_ended` if the job has ended.
+        It returns false and changes nothing if that wait already has a value or has timed out, or if the job
+        has ended. Without a `name`, it ends the job's `Sleep`, or else its next one, and gives it up to 4 KiB
+        as `job.signal`. It then raises an error with the code `job_ended` if the job has ended.
         """
         is_stored = self._client._run(lambda client: self._via(client).wake(signal, name=name))
         run_test_jobs()

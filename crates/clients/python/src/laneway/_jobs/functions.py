@@ -61,6 +61,8 @@ OTHER_TASKS = "<django.tasks>"
 # The broker's limits. A job with more open waits sleeps on the others in a later run.
 _CHARGE_MAX = 1_000_000_000
 _WAITS_MAX = 1000
+# A run sends its children again after this time, if the broker had no room for them.
+_RESEND_SECONDS = 5
 
 
 class RetryOptions(TypedDict, total=False):
@@ -237,8 +239,10 @@ class BaseJob(Generic[C]):
 
     def _sleep_if_suspended(self, run: Run, message: Message) -> None:
         if run.is_suspended:
-            message._attempt.waits = list(run.waits.values())[:_WAITS_MAX]
-            raise Sleep(0) from None
+            refused = run.store.refused_children
+            waits = [wait for key, wait in run.waits.items() if key not in refused]
+            message._attempt.waits = waits[:_WAITS_MAX]
+            raise Sleep(_RESEND_SECONDS if refused else 0) from None
 
     @property
     def _chain(self) -> _middleware.Chain:

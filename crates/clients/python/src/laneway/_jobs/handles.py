@@ -275,7 +275,7 @@ class AsyncJobHandle(Handle["views.Job"], Generic[R]):
         try:
             await self._transport.call("POST", f"{self._path}/wake", body, headers=headers)
         except LanewayError as error:
-            if error.code not in ("already_woken", "wait_timed_out"):
+            if name is None or error.code not in ("already_woken", "wait_timed_out", "job_ended"):
                 raise
             return False
         await self._transport.run_test_jobs()

@@ -52,6 +52,7 @@ class MemoryStore:
     is_lost = is_cancelled = keeps_retrying = False
     may_reset = True
     pending_children: frozenset[str] = frozenset()
+    refused_children: frozenset[str] = frozenset()
 
     def __init__(self, values: dict[str, Any], emitted: list[Any]) -> None:
         self._values, self._emitted = values, emitted
@@ -104,6 +105,8 @@ class RunStore:
         self.children: dict[str, dict[int, Any]] = {}
         # The keys whose children were all sent, and have not all ended.
         self.pending_children: set[str] = set()
+        # The keys whose children found no room. The job sleeps, and its next run sends them.
+        self.refused_children: set[str] = set()
         self._loads: dict[Listing, Pending] = {} if record.get("memos") else {"memos": None}
         self.keeps_retrying = not message._attempt.can_dead_letter
         self.may_reset = message._attempt.may_reset_output
@@ -188,7 +191,8 @@ class RunStore:
 
     async def _post(self, route: str, fields: dict[str, object]) -> Any:
         body = _json.encode({"receipt": self._message._receipt, **fields})
-        return await self._retry(lambda: self._transport.request("POST", f"{self._path}/{route}", body))
+        path, waits_for_room = f"{self._path}/{route}", route != "children"
+        return await self._retry(lambda: self._transport.request("POST", path, body), waits_for_room)
 
     async def _read(self, listing: Listing) -> None:
         fields: dict[str, object] = {"waits": True} if listing == "outcomes" else {}
@@ -217,8 +221,15 @@ class RunStore:
             sent += len(page)
             return []
 
-        for page in _workflows.pages(jobs):
-            await in_halves(page, post)
+        try:
+            for page in _workflows.pages(jobs):
+                await in_halves(page, post)
+        except LanewayError as error:
+            if not is_undecided(error):
+                raise
+            # To wait here could keep every handler from the children that would make room.
+            _log.warning("%r sleeps until there is room for its children: %s", self._message, error)
+            self.refused_children.add(key)
 
     async def _write(self) -> None:
         while True:
@@ -258,22 +269,20 @@ class RunStore:
 
         await self._retry(append)
 
-    async def _retry(self, request: Callable[[], Awaitable[Any]]) -> Any:
+    async def _retry(self, request: Callable[[], Awaitable[Any]], waits_for_room: bool = True) -> Any:
         """Even a job that was told to stop makes one attempt, which may save a call."""
         has_warned = False
         for failures in itertools.count(1):
             try:
                 return await request()
             except LanewayError as error:
-                if not is_undecided(error):
+                if not (is_undecided(error) if waits_for_room else _errors.is_worth_retrying(error)):
                     raise
                 if self._message.lease_lost:
                     raise JobCancelled from None
                 if not has_warned and not _errors.is_worth_retrying(error):
                     has_warned = True
-                    _log.warning(
-                        "%r waits for room for its memos, output or children: %s", self._message, error
-                    )
+                    _log.warning("%r waits for room for its memos or output: %s", self._message, error)
                 await asyncio.sleep(backoff(failures, error))
 
 

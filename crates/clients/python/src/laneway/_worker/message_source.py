@@ -203,9 +203,8 @@ def _outcome(settlement: Settlement) -> object:
         case "release":
             return {"receipt": receipt, "delay": delay} if delay else receipt
         case "sleep":
-            if waits := settlement.message._attempt.waits:
-                return {"receipt": receipt, "waits": waits}
-            return {"receipt": receipt, "delay": delay}
+            waits = settlement.message._attempt.waits
+            return {"receipt": receipt, "delay": delay, **({"waits": waits} if waits else {})}
         case "nack" | "dead-letter":
             return _failure(settlement)
 
