@@ -347,7 +347,10 @@ impl DormantJobPack {
 
 /// A job that has failed holds room for its remaining attempts, because retries are never held back.
 fn room_to_retry(details: &JobDetails) -> u64 {
-    let ended = details.attempts.iter().filter(|attempt| attempt.end.is_some() && attempt.slept().is_none());
+    let ended = details
+        .attempts
+        .iter()
+        .filter(|attempt| attempt.end.is_some() && attempt.slept().is_none());
     match ended.count() {
         0 => 0,
         failed => RETRY_BYTES * count(ATTEMPTS_KEPT.saturating_sub(failed)),
@@ -359,9 +362,8 @@ fn lane_bytes(group: &str) -> u64 {
 }
 
 impl MessageCommand {
-    /// Every operation is listed, so that a new one has to say whether it adds.
     pub(in crate::partition) fn growth(&self) -> Growth {
-        let operation = match self {
+        match self {
             Self::PutQueue(_)
             | Self::Trim
             | Self::RaiseRecordLimits
@@ -371,10 +373,14 @@ impl MessageCommand {
             | Self::StoreLegacyPacks(_)
             | Self::StorePacks(_)
             | Self::DeletePacked(_)
-            | Self::MakeJobsDormant(_) => return Growth::None,
-            Self::Workflow(command) => return workflow_growth(command),
-            Self::Queue { operation, .. } => operation,
-        };
+            | Self::MakeJobsDormant(_) => Growth::None,
+            Self::Workflow(command) => workflow_growth(command),
+            Self::Queue { operation, .. } => Self::growth_of(operation),
+        }
+    }
+
+    /// Every operation is listed, so that a new one has to say whether it adds.
+    fn growth_of(operation: &Operation) -> Growth {
         match operation {
             Operation::Send(send) => send_growth(send, DELIVERY_BYTES),
             Operation::Control(ControlOp::Send(send, _)) => {
@@ -483,9 +489,10 @@ fn workflow_growth(command: &WorkflowCommand) -> Growth {
     };
     let lanes: BTreeSet<_> = new.jobs.iter().map(|job| (job.queue, job.priority)).collect();
     let lanes = 2 * (LANE_BYTES + ROW_BYTES + 4 * DELIVERY_BYTES) * count(lanes.len());
-    let link = match command {
-        WorkflowCommand::SendChildren(new) => FAMILY_BYTES + CHILD_BYTES + count(new.key.len()),
-        _ => 0,
+    let link = if let WorkflowCommand::SendChildren(new) = command {
+        FAMILY_BYTES + CHILD_BYTES + count(new.key.len())
+    } else {
+        0
     };
     let jobs = lanes + (KEPT_BYTES + link) * count(new.jobs.len());
     let Some(plan) = plan else {

@@ -376,7 +376,7 @@ async fn invalid_requests_name_their_cause_and_create_nothing() {
         (step("s", &[], "never", "q"), 400, "steps[1].when"),
         (good.clone(), 400, "good"),
         (
-            json!({"name": "s", "jobs": [{"queue": "q", "body": "x", "ttl": 1}]}),
+            json!({"name": "s", "jobs": [{"queue": "q", "body": "x", "uniqueKey": "k"}]}),
             400,
             "steps[1].jobs[0]",
         ),
@@ -453,7 +453,12 @@ async fn results_and_progress_of_an_encrypted_queue_are_not_stored_in_the_clear(
     let wake = json!({"name": "approval", "signal": SECRET});
     let target = path("jobs", &message["job"]["id"]) + "/wake";
     broker.post(&target, &wake).await.expect(204);
-    let stored = call(broker, "POST /q/memos", json!({"receipt": receipt, "waits": true})).await;
+    let stored = call(
+        broker,
+        "POST /q/memos",
+        json!({"receipt": receipt, "waits": true}),
+    )
+    .await;
     assert_eq!(stored.json()["outcomes"][0]["value"], SECRET);
     ack(broker, "q", &message, SECRET.into()).await;
     let job = read(broker, &path("jobs", &message["job"]["id"])).await;

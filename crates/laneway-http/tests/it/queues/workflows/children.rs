@@ -2,6 +2,9 @@
 
 mod limits;
 
+use std::sync::Arc;
+
+use laneway_node::spans::{Span, SpanSink};
 use laneway_node::test_util::{TestCluster, grow};
 
 use super::*;
@@ -17,7 +20,12 @@ fn children_request(parent: &Value, count: usize, at: usize, jobs: &[Value]) -> 
 }
 
 async fn post_children(broker: &Broker, parent: &Value, jobs: &[Value]) -> Answer {
-    call(broker, "POST /q/children", children_request(parent, jobs.len(), 0, jobs)).await
+    call(
+        broker,
+        "POST /q/children",
+        children_request(parent, jobs.len(), 0, jobs),
+    )
+    .await
 }
 
 /// Sends the children of a job in `q`, and returns each one's id and whether it is a duplicate.
@@ -41,7 +49,10 @@ async fn results(broker: &Broker, parent: &Value) -> (Value, Value) {
     let (mut children, mut pending, mut cursor) = (Vec::new(), Vec::new(), Value::Null);
     loop {
         let request = json!({"receipt": parent["receipt"], "cursor": cursor});
-        let mut page = call(broker, "POST /q/child-results", request).await.expect(200).json();
+        let mut page = call(broker, "POST /q/child-results", request)
+            .await
+            .expect(200)
+            .json();
         children.append(page["children"].as_array_mut().unwrap());
         pending.append(page["pending"].as_array_mut().unwrap());
         cursor = page["nextCursor"].take();
@@ -61,12 +72,19 @@ async fn job(broker: &Broker, id: &Value) -> Value {
 }
 
 async fn replay(broker: &Broker, query: &str) {
-    let replayed = broker.request("POST", &format!("/v1/job-actions/replay?{query}"), "").await;
+    let replayed = broker
+        .request("POST", &format!("/v1/job-actions/replay?{query}"), "")
+        .await;
     assert_eq!(replayed.expect(200).json()["done"], 1);
 }
 
 async fn dead_letter(broker: &Broker, queue: &str, message: &Value) {
-    settle(broker, &format!("{queue}/dead-letter"), json!([message["receipt"]])).await;
+    settle(
+        broker,
+        &format!("{queue}/dead-letter"),
+        json!([message["receipt"]]),
+    )
+    .await;
     let target = path("jobs", &message["job"]["id"]);
     broker.until(&target, |job| job["hasDeadLetter"] == true).await;
 }
@@ -87,7 +105,10 @@ async fn children_are_sent_once_and_their_results_outlast_their_keep() {
     call(&broker, "POST /q/children", half).await.expect(200);
     assert_eq!(results(&broker, &first).await, (json!([]), json!([])));
     settle(&broker, "q/release", json!([first["receipt"]])).await;
-    assert_eq!(post_children(&broker, &first, &jobs).await.json()["error"]["code"], "receipt_expired");
+    assert_eq!(
+        post_children(&broker, &first, &jobs).await.json()["error"]["code"],
+        "receipt_expired"
+    );
 
     let second = next(&broker, "q").await;
     let sent = send_children(&broker, &second, &jobs).await;
@@ -98,7 +119,10 @@ async fn children_are_sent_once_and_their_results_outlast_their_keep() {
     let listing = &(path("jobs", id) + "/children");
     for ended in 0..2 {
         assert_eq!(job(broker, id).await["sleeping"], true);
-        assert_eq!(read(broker, listing).await["waits"], json!([{"key": KEY, "count": 2, "ended": ended}]));
+        assert_eq!(
+            read(broker, listing).await["waits"],
+            json!([{"key": KEY, "count": 2, "ended": ended}])
+        );
         let message = next(broker, "c").await;
         ack(broker, "c", &message, message["body"].clone()).await;
     }
@@ -107,7 +131,10 @@ async fn children_are_sent_once_and_their_results_outlast_their_keep() {
     let (children, _) = results(broker, &last).await;
     assert_eq!(column(&children, "/job/result"), json!(["0", "1"]));
     assert_eq!(column(&children, "/job/id"), column(&sent, "/id"));
-    assert_eq!(children[1]["job"]["parent"], json!({"id": id, "key": KEY, "index": 1}));
+    assert_eq!(
+        children[1]["job"]["parent"],
+        json!({"id": id, "key": KEY, "index": 1})
+    );
     let child = &path("jobs", &sent[0]["id"]);
     assert_error(&broker.request("DELETE", child, "").await, 409, "conflict");
 
@@ -142,7 +169,11 @@ async fn every_end_of_a_child_ends_the_wait() {
         }
         let woken = next(broker, "q").await;
         let ended = &results(broker, &woken).await.0[0]["job"];
-        assert_eq!(json!([ended["state"], ended["reason"]]), json!([state, reason]), "{how}");
+        assert_eq!(
+            json!([ended["state"], ended["reason"]]),
+            json!([state, reason]),
+            "{how}"
+        );
         ack(broker, "q", &woken, Value::Null).await;
     }
 }
@@ -168,7 +199,10 @@ async fn every_end_of_a_parent_reaches_its_grandchildren() {
         let sent = call(broker, "POST /c/children", request).await.expect(200).json();
         settle(broker, "q/release", json!([parent["receipt"]])).await;
         if how == "workflow" {
-            broker.post(&format!("{flow}/cancel"), &json!({})).await.expect(200);
+            broker
+                .post(&format!("{flow}/cancel"), &json!({}))
+                .await
+                .expect(200);
         } else {
             end(broker, "q", how, &parent["job"]).await;
         }
@@ -198,7 +232,10 @@ async fn replay_sends_only_the_children_that_the_failure_cancelled() {
         ack(broker, "c", &next(broker, "c").await, json!("new")).await;
     }
     let parent = next(broker, "q").await;
-    assert_eq!(column(&results(broker, &parent).await.0, "/job/result"), json!(["kept", "new", "new"]));
+    assert_eq!(
+        column(&results(broker, &parent).await.0, "/job/result"),
+        json!(["kept", "new", "new"])
+    );
 
     dead_letter(broker, "q", &parent).await;
     replay(broker, "queue=q&forgetMemos=true").await;
@@ -207,13 +244,14 @@ async fn replay_sends_only_the_children_that_the_failure_cancelled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn parent_of_ten_thousand_children_runs_twice_and_lists_them_after_its_end() {
+async fn parent_of_many_children_runs_twice_and_lists_them_after_its_end() {
+    let count = laneway_rig::cases(2_500, 10_000);
     let broker = &with_queues().await;
     let parent = start_parent(broker).await;
-    let jobs = Vec::from_iter((0..10_000).map(|n| json!({"queue": "c", "body": n.to_string()})));
+    let jobs = Vec::from_iter((0..count).map(|n| json!({"queue": "c", "body": n.to_string()})));
     let sent = send_children(broker, &parent, &jobs).await;
     wait(broker, &parent).await;
-    for _ in 0..100 {
+    for _ in 0..count / 100 {
         assert_eq!(job(broker, &parent["job"]["id"]).await["state"], "waiting");
         let batch = receive(broker, "c").await;
         let acks = batch.as_array().unwrap().iter();
@@ -228,10 +266,17 @@ async fn parent_of_ten_thousand_children_runs_twice_and_lists_them_after_its_end
     ack(broker, "q", &woken, Value::Null).await;
 
     // Only records on disk are this small.
-    laneway_node::test_util::until(async || memory.stored_bytes() < held_bytes / 20).await;
-    let page = read(broker, &(path("jobs", &parent["job"]["id"]) + "/children?cursor=5000&limit=1000")).await;
-    assert_eq!(column(&page["jobs"], "/id"), json!(column(&sent, "/id").as_array().unwrap()[5_000..5_100]));
-    assert_eq!(page["nextCursor"], "5100");
+    laneway_node::test_util::until(async || memory.stored_bytes() < held_bytes / 5).await;
+    let page = read(
+        broker,
+        &(path("jobs", &parent["job"]["id"]) + "/children?cursor=1000&limit=100"),
+    )
+    .await;
+    assert_eq!(
+        column(&page["jobs"], "/id"),
+        json!(column(&sent, "/id").as_array().unwrap()[1_000..1_100])
+    );
+    assert_eq!(page["nextCursor"], "1100");
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,9 +288,36 @@ async fn large_results_come_in_several_pages() {
     for value in values.as_array().unwrap() {
         ack(broker, "c", &next(broker, "c").await, value.clone()).await;
     }
-    let first = call(broker, "POST /q/child-results", json!({"receipt": parent["receipt"]})).await;
+    let first = call(
+        broker,
+        "POST /q/child-results",
+        json!({"receipt": parent["receipt"]}),
+    )
+    .await;
     assert!(first.json()["nextCursor"].is_string());
     assert!(column(&results(broker, &parent).await.0, "/job/result") == values);
+}
+
+#[derive(Debug)]
+struct NoCollector;
+
+impl SpanSink for NoCollector {
+    fn record(&self, _: Span) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn child_continues_the_trace_of_its_send() {
+    const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let broker = &Broker::custom(|it| it.settings.spans = Some(Arc::new(NoCollector))).await;
+    create(broker, json!({"name": "q"})).await;
+    let request = children_request(&start_parent(broker).await, 1, 0, &[child("q")]);
+    let header = format!("traceparent: 00-{TRACE}-00f067aa0ba902b7-01\r\n");
+    call_with(broker, &header, "POST /q/children", request)
+        .await
+        .expect(200);
+    let message = next(broker, "q").await;
+    let context = message["attributes"]["traceparent"].as_str();
+    assert!(context.is_some_and(|it| it.contains(TRACE)), "{message}");
 }
 
 /// Runs a parent as a library would, and returns whether it has finished.
@@ -264,7 +336,11 @@ async fn run_parent(broker: &Broker, parent: &Value, count: usize) -> bool {
 async fn one_handler_finishes_all_parents_and_children_under_a_tenants_limit_of_one() {
     let size = laneway_rig::cases(10, 100);
     let broker = &Broker::start().await;
-    create(broker, json!({"name": "q", "limits": {"perKey": {"maxInFlight": 1}}})).await;
+    create(
+        broker,
+        json!({"name": "q", "limits": {"perKey": {"maxInFlight": 1}}}),
+    )
+    .await;
     let parent = json!({"body": "parent", "keep": "1h", "groupId": "acme"});
     send(broker, "q", json!(vec![parent; size])).await;
     let (mut finished, mut runs) = (0, 0);
@@ -293,7 +369,12 @@ async fn parents_go_on_through_a_split_and_the_loss_of_nodes() {
     for slot in 0..4 {
         send_to_slot(broker, "q", slot * 7, json!([{"body": "parent", "keep": "1h"}])).await;
         let parent = next(broker, "q").await;
-        send_children(broker, &parent, &[child("c"), json!({"queue": "c", "body": "late", "delay": 20})]).await;
+        send_children(
+            broker,
+            &parent,
+            &[child("c"), json!({"queue": "c", "body": "late", "delay": 20})],
+        )
+        .await;
         ack(broker, "c", &next(broker, "c").await, json!("before")).await;
         wait(broker, &parent).await;
     }

@@ -8,8 +8,8 @@ use futures_util::future::try_join3;
 use laneway_core::messages::jobs::{JobId, JobState, NewWait, WaitKind};
 use laneway_node::jobs::children::ChildrenRequest;
 use laneway_node::messages::{
-    DEFAULT_PROJECT, Delivered, JobRequest, JobSleep, JobStatus, PageRequest, QueueRef, ReceiveMode, ReceiveRequest,
-    SLEEP_SECONDS_MAX, SettleAction,
+    DEFAULT_PROJECT, Delivered, JobRequest, JobSleep, JobStatus, PageRequest, QueueRef, ReceiveMode,
+    ReceiveRequest, SLEEP_SECONDS_MAX, SettleAction,
 };
 
 use super::{Checked, Client, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
@@ -64,19 +64,27 @@ async fn run_parent(run: &Run, client: &mut Client) -> Checked {
     let id = sent.job.ok_or("a job was sent without an id")?;
     if client.chance(30) {
         client.pause(0..=800).await;
-        drop(client.ask(async move |api| api.cancel_job(DEFAULT_PROJECT, id).await).await);
+        drop(
+            client
+                .ask(async move |api| api.cancel_job(DEFAULT_PROJECT, id).await)
+                .await,
+        );
     }
     let parent = read_ended(client, id).await?;
     let (listed, _) = until("listing children", STEP_MAX, async || {
         let job = parent.job.clone();
-        client.ask(async move |api| api.children(&job, &PageRequest::default()).await).await
+        client
+            .ask(async move |api| api.children(&job, &PageRequest::default()).await)
+            .await
     })
     .await?;
     let mut children = Vec::new();
     for child in &listed.items {
         children.push(read_ended(client, child.job.id).await?);
     }
-    let indexes = children.iter().filter_map(|it| Some(it.job.record.parent()?.index));
+    let indexes = children
+        .iter()
+        .filter_map(|it| Some(it.job.record.parent()?.index));
     let has_succeeded = parent.job.state == JobState::Succeeded;
     let ended = |status: &JobStatus| status.job.record.end.map(|(at, _)| at);
     let is_right = indexes.eq(0..parent.job.record.children_sent())
@@ -86,7 +94,11 @@ async fn run_parent(run: &Run, client: &mut Client) -> Checked {
     if !is_right {
         return Err(format!("{parent:?} does not follow from {children:?}"));
     }
-    let outcome = if has_succeeded { "parent succeeded" } else { "parent cancelled" };
+    let outcome = if has_succeeded {
+        "parent succeeded"
+    } else {
+        "parent cancelled"
+    };
     client.broker.shared.count(outcome);
     Ok(())
 }
@@ -100,13 +112,16 @@ async fn work(run: &Run, mut client: Client) -> Checked {
             visibility_seconds: Some(VISIBILITY_SECONDS),
             ..ReceiveRequest::default()
         };
-        let receive = client.broker.on_queue(&run.queue, None, async move |api, queue, _| {
-            api.receive_until(queue, request, ReceiveMode::Key(None), Box::pin(pending())).await
-        });
+        let receive = client
+            .broker
+            .on_queue(&run.queue, None, async move |api, queue, _| {
+                api.receive_until(queue, request, ReceiveMode::Key(None), Box::pin(pending()))
+                    .await
+            });
         for Delivered { received, .. } in receive.await.unwrap_or_default() {
             let receipt = received.receipt.to_string();
             if &received.message.body[..] == b"child" {
-                let value = client.request_id().into();
+                let value = Bytes::from(client.request_id());
                 run.report(&mut client, &receipt, SettleAction::Ack, &value).await;
             } else {
                 Box::pin(resume_parent(run, &mut client, receipt)).await;
@@ -124,9 +139,15 @@ async fn resume_parent(run: &Run, client: &mut Client, receipt: String) -> Optio
     let read = client.ask(async move |api| Ok(api.child_results(&own_queue, &own_receipt, None).await));
     let results = read.await.ok()?.ok()?;
     if !results.ended.is_empty() {
-        return run.report(client, &receipt, SettleAction::Ack, &joined(&results.ended)).await.map(drop);
+        return run
+            .report(client, &receipt, SettleAction::Ack, &joined(&results.ended))
+            .await
+            .map(drop);
     }
-    for (at, size) in [(0, 1), (1, COUNT - 1)].into_iter().filter(|_| results.pending.is_empty()) {
+    for (at, size) in [(0, 1), (1, COUNT - 1)]
+        .into_iter()
+        .filter(|_| results.pending.is_empty())
+    {
         let mut child = run.step_job("child");
         child.key = None;
         let new = ChildrenRequest {
@@ -138,7 +159,11 @@ async fn resume_parent(run: &Run, client: &mut Client, receipt: String) -> Optio
         };
         let queue = queue.clone();
         let send = client.ask(async move |api| Ok(api.send_children(DEFAULT_PROJECT, &queue, new).await));
-        send.await.ok()?.ok().filter(|_| !client.chance(10))?;
+        send.await.ok()?.ok()?;
+        // Some runs end between their requests.
+        if client.chance(10) {
+            return None;
+        }
     }
     // The children may end before the sleep.
     client.pause(0..=400).await;
@@ -152,8 +177,10 @@ async fn resume_parent(run: &Run, client: &mut Client, receipt: String) -> Optio
         seconds: SLEEP_SECONDS_MAX,
         waits: vec![wait],
     }];
-    let sleep = client.broker.on_queue(&run.queue, None, async move |api, queue, _| {
-        api.sleep_jobs(queue, &sleeps, Vec::new()).await
-    });
+    let sleep = client
+        .broker
+        .on_queue(&run.queue, None, async move |api, queue, _| {
+            api.sleep_jobs(queue, &sleeps, Vec::new()).await
+        });
     sleep.await.ok().map(drop)
 }

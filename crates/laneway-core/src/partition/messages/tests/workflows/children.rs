@@ -82,10 +82,12 @@ fn a_sleeping_parent_takes_as_little_memory_as_a_sleeping_job() {
         wait_for_children(receipt)
     });
     let parent = sleeper - record + parents_record;
-    let figures = format!("a sleeper has {sleeper} bytes, a parent {parent}, its child {}", with_child - parent);
-    println!("{figures}");
-    // Their pack stores the key and the number of children once.
-    assert!(parent <= sleeper + 1 && with_child - parent < 1_500, "{figures}");
+    let figures = format!(
+        "a sleeper has {sleeper} bytes, a parent {parent}, its child {}",
+        with_child - parent
+    );
+    // The pack stores the key and the number of children once for each of its three names of jobs.
+    assert!(parent <= sleeper + 4 && with_child - parent < 1_500, "{figures}");
 }
 
 #[test]
@@ -94,7 +96,10 @@ fn the_last_child_wakes_its_parent_only_for_a_key_that_it_awaits() {
     let (id, receipt) = driver.running_parent();
     driver.send_children(receipt, "other", 1, 1);
     driver.send_children(receipt, "read", 2, 2);
-    driver.run(SOURCE, Operation::Control(ControlOp::Wait(vec![wait_for_children(receipt)])));
+    driver.run(
+        SOURCE,
+        Operation::Control(ControlOp::Wait(vec![wait_for_children(receipt)])),
+    );
     for state in [JobState::Waiting, JobState::Waiting, JobState::Ready] {
         let child = driver.receive(CHILDREN, 1);
         driver.settle_in(CHILDREN, &child, &SettleAction::Ack, false);

@@ -25,18 +25,28 @@ async fn bad_children_are_refused_and_none_is_stored() {
     let mut long_key = children_request(parent, 1, 0, &[child("c")]);
     long_key["key"] = "k".repeat(257).into();
     for (request, text) in [
-        (with("queue", json!("ordered")), "jobs[1]: a child needs a standard queue"),
+        (
+            with("queue", json!("ordered")),
+            "jobs[1]: a child needs a standard queue",
+        ),
         (with("groupId", json!("acme")), "a child has its parent's groupId"),
         (with("key", json!("k")), "key does not apply to a child"),
         (with("keep", json!(1)), "keep"),
         (long_key, "key must have 1 to 256 bytes"),
         (children_request(parent, 1, 0, &[]), "jobs must not be empty"),
         (children_request(parent, 1, 1, &[child("c")]), "more than count"),
-        (children_request(parent, 100_001, 0, &[child("c")]), "at most 100000 children"),
+        (
+            children_request(parent, 100_001, 0, &[child("c")]),
+            "at most 100000 children",
+        ),
     ] {
         assert_refused(&call(broker, "POST /q/children", request).await, text);
     }
-    assert_error(&post_children(broker, parent, &[child("missing")]).await, 404, "queue_not_found");
+    assert_error(
+        &post_children(broker, parent, &[child("missing")]).await,
+        404,
+        "queue_not_found",
+    );
     assert_eq!(receive(broker, "c").await, json!([]));
 
     send_children(broker, parent, &[child("c")]).await;
@@ -45,9 +55,29 @@ async fn bad_children_are_refused_and_none_is_stored() {
     let cursor = json!({"receipt": parent["receipt"], "cursor": "x"});
     call(broker, "POST /q/child-results", cursor).await.expect(400);
 
-    send(broker, "ordered", json!([{"body": "a", "keep": 60, "groupId": "g", "dedupId": "d"}])).await;
+    send(
+        broker,
+        "ordered",
+        json!([{"body": "a", "keep": 60, "groupId": "g", "dedupId": "d"}]),
+    )
+    .await;
     let request = children_request(&next(broker, "ordered").await, 1, 0, &[child("c")]);
-    assert_refused(&call(broker, "POST /ordered/children", request).await, "start a workflow");
+    assert_refused(
+        &call(broker, "POST /ordered/children", request).await,
+        "start a workflow",
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_of_a_workflow_has_no_keep_or_ttl() {
+    let broker = &with_queues().await;
+    for field in ["keep", "ttl"] {
+        let mut job = child("q");
+        job[field] = 60.into();
+        let workflow = json!({"steps": [{"name": "s", "jobs": [job]}]});
+        let text = format!("jobs[0]: {field} does not apply to a job of a workflow");
+        assert_refused(&broker.post("/v1/workflows", &workflow).await, &text);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,7 +88,10 @@ async fn children_nest_ten_deep() {
         send_children(broker, &parent, &[child("q")]).await;
         parent = next(broker, "q").await;
     }
-    assert_refused(&post_children(broker, &parent, &[child("q")]).await, "at most 10 deep");
+    assert_refused(
+        &post_children(broker, &parent, &[child("q")]).await,
+        "at most 10 deep",
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +111,8 @@ async fn consumer_sends_children_only_to_the_queues_of_its_patterns() {
     let consumer = &key(node, "a", "consumer", Some("q*")).await;
     let settler = &key(node, "a", "queues.messages.settle", None).await;
     let foreign = &key(node, "b", "operator", None).await;
-    let create = async |key, name| call_with(broker, key, "POST", json!({"name": name})).await.json()["id"].take();
+    let create =
+        async |key, name| call_with(broker, key, "POST", json!({"name": name})).await.json()["id"].take();
     create(owner, "q").await;
     create(owner, "q2").await;
     let (billing, theirs) = (create(owner, "billing").await, create(foreign, "q3").await);
@@ -94,15 +128,25 @@ async fn consumer_sends_children_only_to_the_queues_of_its_patterns() {
         (consumer, "q2", 200),
     ] {
         let request = children_request(parent, 1, 0, &[child(queue)]);
-        call_with(broker, key, "POST /q/children", request).await.expect(status);
+        call_with(broker, key, "POST /q/children", request)
+            .await
+            .expect(status);
     }
     let request = json!({"receipt": parent["receipt"]});
-    call_with(broker, consumer, "POST /q/child-results", request).await.expect(200);
+    call_with(broker, consumer, "POST /q/child-results", request)
+        .await
+        .expect(200);
 
     let list = async |key| {
-        let (mut client, target) = (broker.client().await, path("jobs", &parent["job"]["id"]) + "/children");
+        let (mut client, target) = (
+            broker.client().await,
+            path("jobs", &parent["job"]["id"]) + "/children",
+        );
         client.send_with("GET", &target, key, "").await;
-        column(&client.answer("GET").await.expect(200).json()["jobs"], "/parent/id")
+        column(
+            &client.answer("GET").await.expect(200).json()["jobs"],
+            "/parent/id",
+        )
     };
     assert_eq!(list(owner).await, json!([parent["job"]["id"]]));
     assert_eq!(list(producer).await, json!([null]));
@@ -126,7 +170,12 @@ async fn backlog_of_parents_drains_on_a_full_node() {
     const CHILDREN: usize = 10;
     let broker = &small_node(FeatureLevel::LATEST).await;
     for _ in 0..PARENTS / 100 {
-        send(broker, "q", json!(vec![json!({"body": "parent", "keep": "1h"}); 100])).await;
+        send(
+            broker,
+            "q",
+            json!(vec![json!({"body": "parent", "keep": "1h"}); 100]),
+        )
+        .await;
     }
     let _others = fill_to(broker, 100);
     let (mut left, mut refusals) = (PARENTS, 0);
@@ -136,11 +185,20 @@ async fn backlog_of_parents_drains_on_a_full_node() {
             if message["body"] == "child" || results(broker, message).await.0 != json!([]) {
                 left -= usize::from(message["body"] == "parent");
                 ack(broker, "q", message, Value::Null).await;
-            } else if post_children(broker, message, &vec![child("q"); CHILDREN]).await.status == 200 {
+            } else if post_children(broker, message, &vec![child("q"); CHILDREN])
+                .await
+                .status
+                == 200
+            {
                 wait(broker, message).await;
             } else {
                 refusals += 1;
-                settle(broker, "q/sleep", json!([{"receipt": message["receipt"], "delay": 5}])).await;
+                settle(
+                    broker,
+                    "q/sleep",
+                    json!([{"receipt": message["receipt"], "delay": 5}]),
+                )
+                .await;
             }
         }
         assert!(refusals < 100 * PARENTS, "{left} parents make no progress");
