@@ -41,8 +41,8 @@ mod server;
 mod sns;
 mod sqs;
 mod stamp;
-mod waits;
 mod topics;
+mod waits;
 mod warning;
 
 pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};

@@ -92,11 +92,11 @@ pub use settle::{
     Rejection, Release, ReleaseRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
     WatchRequest, WatchResponse,
 };
-pub use waits::{NewWait, OpenWait, WaitKind, WaitOutcome};
 pub use subscription::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
     SubscriptionState,
 };
+pub use waits::{NewWait, OpenWait, WaitKind, WaitOutcome};
 
 /// Request header that makes a POST safe to retry for 10 minutes.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";

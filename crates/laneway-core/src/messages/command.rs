@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controls::ControlOp;
 use super::forms::receive_op;
-use super::jobs::{DeleteRecords, Keep, MakeJobsDormant, NewLegacyPack, NewRecordPack, PackedEntries};
+use super::jobs::{DeleteRecords, Keep, MakeJobsDormant, NewLegacyPack, NewRecordPack, PackedEntries, Sleep};
 use super::settlement::SettlePart;
 use super::workflows::WorkflowCommand;
 use super::{
@@ -91,12 +91,10 @@ impl MessageCommand {
                 it.parts.iter_mut().filter_map(SettlePart::block_mut).collect()
             }
             Operation::Control(ControlOp::Sleep(sleeps)) => {
-                let copies = sleeps.iter_mut().filter_map(|sleep| sleep.copy.as_mut());
-                copies.map(|copy| &mut copy.block).collect()
+                sleeps.iter_mut().filter_map(Sleep::block_mut).collect()
             }
             Operation::Control(ControlOp::Wait(sleeps)) => {
-                let copies = sleeps.iter_mut().filter_map(|(sleep, _)| sleep.copy.as_mut());
-                copies.map(|copy| &mut copy.block).collect()
+                sleeps.iter_mut().filter_map(|(it, _)| it.block_mut()).collect()
             }
             Operation::Control(ControlOp::Wake(_, signal)) => vec![signal],
             Operation::Control(ControlOp::WakeNamed(wake)) => vec![&mut wake.value],
@@ -121,13 +119,7 @@ impl MessageCommand {
                 copies.map(|(_, block)| block).collect()
             }
             Operation::Control(ControlOp::ReplayEdited(edit)) => edit.blocks_mut(),
-            Operation::Intervene(actions) => actions
-                .iter_mut()
-                .filter_map(|(_, action)| match action {
-                    MessageAction::DeadLetter { block, .. } => Some(block),
-                    MessageAction::Resume(_) | MessageAction::Retry | MessageAction::Delete => None,
-                })
-                .collect(),
+            Operation::Intervene(actions) => actions.iter_mut().filter_map(action_block).collect(),
             Operation::Receive(_)
             | Operation::Settle(_)
             | Operation::Purge
@@ -154,6 +146,13 @@ impl MessageCommand {
                 | ControlOp::ForgetSource(_),
             ) => Vec::new(),
         }
+    }
+}
+
+fn action_block((_, action): &mut (Position, MessageAction)) -> Option<&mut Block> {
+    match action {
+        MessageAction::DeadLetter { block, .. } => Some(block),
+        MessageAction::Resume(_) | MessageAction::Retry | MessageAction::Delete => None,
     }
 }
 

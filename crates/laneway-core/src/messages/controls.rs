@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::jobs::{Append, EditedReplay, GiveBack, JobId, Keep, NamedWake, NewLog, NewWait, Recipient, RestoredJob, Sleep};
+use super::jobs::{
+    Append, EditedReplay, GiveBack, JobId, Keep, NamedWake, NewLog, NewWait, Recipient, RestoredJob, Sleep,
+};
 use super::settlement::Settlement;
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receipt, Receive,

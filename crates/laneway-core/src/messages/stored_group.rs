@@ -90,7 +90,9 @@ impl JobSpec {
     fn parts(&self) -> Vec<JobPart> {
         let parts = [
             self.log_gap.map(JobPart::LogGap),
-            self.owner.map(JobPart::Owner), (!self.waits.is_empty()).then(|| JobPart::Waits(self.waits.clone())), self.replayed.map(JobPart::Replayed),
+            self.owner.map(JobPart::Owner),
+            (!self.waits.is_empty()).then(|| JobPart::Waits(self.waits.clone())),
+            self.replayed.map(JobPart::Replayed),
             self.family.clone().map(JobPart::Family),
             (self.cost != JobCost::default()).then_some(JobPart::Cost(self.cost)),
         ];
@@ -223,7 +225,11 @@ impl From<StoredPlan> for Plan {
         let Extended(parks, group, parts) = stored.parks;
         let owner = parts.into_iter().find_map(|part| match part {
             JobPart::Owner(owner) => Some(owner),
-            JobPart::LogGap(_) | JobPart::Waits(_) | JobPart::Replayed(_) | JobPart::Cost(_) | JobPart::Family(_) => None,
+            JobPart::LogGap(_)
+            | JobPart::Waits(_)
+            | JobPart::Replayed(_)
+            | JobPart::Cost(_)
+            | JobPart::Family(_) => None,
         });
         Self {
             project: stored.project,

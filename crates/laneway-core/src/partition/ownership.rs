@@ -134,7 +134,9 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             .iter()
             .all(|(sleep, _)| owns(sleep.receipt.position.lane.slot())),
         Operation::Control(ControlOp::WakeNamed(wake)) => owns(wake.id.slot()),
-        Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id) | ControlOp::ForgetLists(id)) => owns(id.slot()),
+        Operation::Control(
+            ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id) | ControlOp::ForgetLists(id),
+        ) => owns(id.slot()),
         Operation::Control(ControlOp::Cancel(position)) => owns(position.lane.slot()),
         Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => transfers
             .iter()

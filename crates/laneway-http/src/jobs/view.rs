@@ -141,7 +141,9 @@ fn attempt(
         Some(AttemptEnd::LeaseExpired) => {
             (wire::AttemptOutcome::LeaseExpired, Some(LEASE_EXPIRED.to_owned()))
         }
-        Some(AttemptEnd::Interrupted | AttemptEnd::Released | AttemptEnd::Slept) => (wire::AttemptOutcome::Interrupted, None),
+        Some(AttemptEnd::Interrupted | AttemptEnd::Released | AttemptEnd::Slept) => {
+            (wire::AttemptOutcome::Interrupted, None)
+        }
     };
     shown
 }

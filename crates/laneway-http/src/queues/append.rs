@@ -56,7 +56,12 @@ fn or_null(value: Option<Box<RawValue>>) -> Bytes {
 
 pub(crate) async fn memos(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::MemosRequest { receipt, cursor, waits, .. } = call.body()?;
+    let wire::MemosRequest {
+        receipt,
+        cursor,
+        waits,
+        ..
+    } = call.body()?;
     let queue = call.queue().await?;
     let (cursor, mut body) = (cursor.as_deref(), wire::MemoPage::default());
     if waits {

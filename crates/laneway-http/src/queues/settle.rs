@@ -8,7 +8,9 @@ use laneway_core::messages::jobs::UNKNOWN_JOB;
 use laneway_core::messages::settlement::NackReason;
 use laneway_node::FeatureLevel;
 use laneway_node::dead_letters::failure_details;
-use laneway_node::messages::{Error, ErrorCode, Extras, JobSleep, QueueRef, SLEEP_SECONDS_MAX, SettleAction, SettleError, SettleRequest};
+use laneway_node::messages::{
+    Error, ErrorCode, Extras, JobSleep, QueueRef, SLEEP_SECONDS_MAX, SettleAction, SettleError, SettleRequest,
+};
 use laneway_wire::queues as wire;
 use serde_json::value::RawValue;
 
@@ -89,7 +91,11 @@ pub(crate) async fn sleep(gateway: Gateway, request: Request) -> Result<Response
         let is_open_ended = !item.waits.is_empty() && matches!(item.delay, 0 | u32::MAX);
         let sleep = JobSleep {
             receipt: item.receipt,
-            seconds: if is_open_ended { SLEEP_SECONDS_MAX } else { item.delay },
+            seconds: if is_open_ended {
+                SLEEP_SECONDS_MAX
+            } else {
+                item.delay
+            },
             waits: item.waits.into_iter().map(waits::new_wait).collect(),
         };
         (sleep, log)

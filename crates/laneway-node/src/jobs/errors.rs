@@ -108,8 +108,12 @@ pub(crate) fn refused(refusal: WorkflowRefusal) -> RequestError {
         WorkflowRefusal::CountChanged(count) => Error::invalid(format!(
             "an earlier run sent {count} children with this key; make their number the same in every run, such as with a memo"
         )),
-        WorkflowRefusal::TooDeep => Error::invalid(format!("children can be nested at most {CHILD_DEPTH_MAX} deep")),
-        WorkflowRefusal::TooManyChildren => Error::invalid(format!("a job can have at most {CHILDREN_MAX} children")),
+        WorkflowRefusal::TooDeep => {
+            Error::invalid(format!("children can be nested at most {CHILD_DEPTH_MAX} deep"))
+        }
+        WorkflowRefusal::TooManyChildren => {
+            Error::invalid(format!("a job can have at most {CHILDREN_MAX} children"))
+        }
         WorkflowRefusal::TooManyKeys => Error::invalid(format!(
             "a job can have at most {KEYS_MAX} keys of memos, waits and children"
         )),

@@ -57,7 +57,10 @@ impl Jobs {
                 from: from.map_err(|_| failed(Error::invalid_cursor()))?,
             };
             let grant = budget::reserve_exactly(PAGE_BYTES).await?;
-            let page = self.router.at_slot(read.receipt.position.lane.slot(), read).await?;
+            let page = self
+                .router
+                .at_slot(read.receipt.position.lane.slot(), read)
+                .await?;
             let (mut items, next) = page.map_err(|why| failed(SettleError::Rejected(why).into()))?;
             let size = |it: &WaitOutcome| it.key.len() + it.value.as_ref().map_or(0, Bytes::len);
             grant.keep(items.iter().map(|it| OUTCOME_BYTES + size(it) as u64).sum());
@@ -113,7 +116,11 @@ impl AtLeader for ReadOutcomes {
         }
         if values.contains(&None) {
             let message = "the values of the job's waits were moved while they were read; retry";
-            return Err(RequestError::of(ErrorClass::Unavailable, api::ErrorCode::Retry, message));
+            return Err(RequestError::of(
+                ErrorClass::Unavailable,
+                api::ErrorCode::Retry,
+                message,
+            ));
         }
         let mut values = values.into_iter().flatten();
         let outcomes = waits.into_iter().map(|wait| WaitOutcome {

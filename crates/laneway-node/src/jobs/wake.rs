@@ -62,9 +62,13 @@ impl Jobs {
                     Ok(Err(WakeError::AlreadyWoken)) => return Err(already_woken()),
                     Ok(Err(WakeError::TimedOut)) => return Err(wait_timed_out()),
                     Ok(Err(WakeError::Full)) => return Err(failed(too_many_keys())),
-                    Ok(Err(WakeError::Unsupported)) if queue.is_fifo() => return Err(failed(fifo_cannot_wait())),
+                    Ok(Err(WakeError::Unsupported)) if queue.is_fifo() => {
+                        return Err(failed(fifo_cannot_wait()));
+                    }
                     Ok(Err(WakeError::Unsupported)) => {
-                        return Err(failed(Error::invalid("a job that release 0.4 stored cannot have waits")));
+                        return Err(failed(Error::invalid(
+                            "a job that release 0.4 stored cannot have waits",
+                        )));
                     }
                     Err(error) if error.code != ErrorCode::QueueNotFound => return Err(failed(error)),
                     Ok(Err(WakeError::Gone)) | Err(_) => {}
@@ -92,7 +96,11 @@ impl Jobs {
     ) -> Result<Result<(), WakeError>, Error> {
         // A job has at most two unnamed signals, and may have thousands of named ones.
         let _reserved = match name {
-            Some(_) => self.quotas.admit_send(queue, once(((id.slot(), ""), signal.len() as u64))).await?,
+            Some(_) => {
+                self.quotas
+                    .admit_send(queue, once(((id.slot(), ""), signal.len() as u64)))
+                    .await?
+            }
             None => None,
         };
         let sealed = self
@@ -108,7 +116,11 @@ impl Jobs {
             codec::push_frame(blob, "", None, None, sealed.as_deref().unwrap_or(signal))
         });
         let operation = name.map_or(ControlOp::Wake(id, block), |name| {
-            ControlOp::WakeNamed(NamedWake { id, name: name.into(), value: block })
+            ControlOp::WakeNamed(NamedWake {
+                id,
+                name: name.into(),
+                value: block,
+            })
         });
         let wake = Apply::new(queue, replay_key, Operation::Control(operation));
         match self.messages.apply_at(id.slot(), wake.with_blob(blob)).await? {

@@ -199,7 +199,10 @@ impl Apply {
     /// Whether a job that was accepted needs it in order to end.
     fn finishes_work(&self) -> bool {
         self.operation.as_settle().is_some()
-            || matches!(self.operation, Operation::Control(ControlOp::Wake(..) | ControlOp::WakeNamed(_)))
+            || matches!(
+                self.operation,
+                Operation::Control(ControlOp::Wake(..) | ControlOp::WakeNamed(_))
+            )
     }
 
     /// Whether applying it twice gives the same result as applying it once.

@@ -83,7 +83,9 @@ pub(super) fn queue_key(field: &str, key: Option<&QueueKey>) -> Result<(), Error
 pub(crate) fn memo_key(what: &str, key: &str) -> Result<(), Error> {
     const KEY_BYTES_MAX: usize = 256;
     if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
-        return Err(Error::invalid(format!("{what} must have 1 to {KEY_BYTES_MAX} bytes")));
+        return Err(Error::invalid(format!(
+            "{what} must have 1 to {KEY_BYTES_MAX} bytes"
+        )));
     }
     Ok(())
 }

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::messages::{MessageReply, Position, Receipt};
 use laneway_core::messages::controls::Grant;
 use laneway_core::messages::jobs::{JobFilter, JobId, Listed, Recipient};
+use laneway_core::messages::{MessageReply, Position, Receipt};
 use laneway_replica::Replicas;
 use laneway_storage::codec::{self, DecodeError};
 use serde::{Deserialize, Serialize};

@@ -64,7 +64,8 @@ impl Running {
     /// A job that has never slept may wait behind a backlog, so its wake would not let anything end.
     fn wakes_sleeper(&self, ask: &Ask) -> bool {
         if let Ask::Command(Command::Messages(MessageCommand::Queue { operation, .. }), _) = ask
-            && let Operation::Control(ControlOp::Wake(id, _) | ControlOp::WakeNamed(NamedWake { id, .. })) = operation
+            && let Operation::Control(ControlOp::Wake(id, _) | ControlOp::WakeNamed(NamedWake { id, .. })) =
+                operation
         {
             // The wake of a job that has ended and is packed adds no record.
             let job = self.machine.messages().stored_job(*id);

@@ -87,7 +87,6 @@ impl Model {
 /// The slots that a command must find here. Other commands act on whichever rows there are.
 fn named_slots(command: &Command) -> Vec<Slot> {
     let of_push = |push: &Push| Slot::of(push.queue, &push.lane);
-    let of_receipt = |receipt: &Receipt| receipt.position.lane.slot();
     let of_bundle = |bundle: &Bundle| -> Vec<Slot> {
         let acks = bundle.acks.iter().map(|ack| ack.lane.slot());
         bundle.pushes.iter().map(of_push).chain(acks).collect()
@@ -114,47 +113,54 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         Command::Messages(MessageCommand::Workflow(command)) => vec![command.slot()],
         Command::Messages(MessageCommand::DeleteRecords(command)) => command.slots().collect(),
         Command::Messages(MessageCommand::DeletePacked(entries)) => vec![entries.pack.slot],
-        Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
-            Operation::Send(send)
-            | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)) => {
-                send.lanes.iter().map(|lane| lane.slot).collect()
-            }
-            Operation::Import(import)
-            | Operation::ImportUnexpired(import)
-            | Operation::Control(ControlOp::Import(import, ..)) => {
-                import.messages.iter().map(|copy| copy.slot).collect()
-            }
-            Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
-                transfers.iter().map(|it| of_receipt(&it.receipt)).collect()
-            }
-            Operation::Control(ControlOp::Requeue(copies)) => {
-                copies.iter().map(|copy| copy.from.lane.slot()).collect()
-            }
-            Operation::Control(ControlOp::Start(all)) => all.iter().map(of_receipt).collect(),
-            Operation::Control(ControlOp::Sleep(sleeps)) => {
-                sleeps.iter().map(|it| of_receipt(&it.receipt)).collect()
-            }
-            Operation::Control(ControlOp::StoreLogs(logs)) => {
-                logs.iter().map(|it| of_receipt(&it.receipt)).collect()
-            }
-            Operation::Control(ControlOp::Append(appends)) => {
-                appends.iter().map(|it| of_receipt(&it.receipt)).collect()
-            }
-            Operation::Control(ControlOp::Wait(sleeps)) => {
-                sleeps.iter().map(|(it, _)| of_receipt(&it.receipt)).collect()
-            }
-            Operation::Control(ControlOp::WakeNamed(wake)) => vec![wake.id.slot()],
-            Operation::Control(ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id) | ControlOp::ForgetLists(id)) => vec![id.slot()],
-            Operation::Control(ControlOp::ReplayEdited(edit)) => vec![edit.position().lane.slot()],
-            Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
-            Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
-            other => {
-                let settled = other.as_settle().into_iter().flat_map(|it| &it.receipts);
-                let in_parts = other.settle_parts().iter().filter_map(|part| part.receipt());
-                let all = settled.map(|(receipt, _)| *receipt).chain(in_parts);
-                all.map(|it| of_receipt(&it)).collect()
-            }
-        },
+        Command::Messages(MessageCommand::Queue { operation, .. }) => operation_slots(operation),
         _ => Vec::new(),
+    }
+}
+
+fn operation_slots(operation: &Operation) -> Vec<Slot> {
+    let of_receipt = |receipt: &Receipt| receipt.position.lane.slot();
+    match operation {
+        Operation::Send(send)
+        | Operation::Control(ControlOp::Send(send, _) | ControlOp::SendKept(send, ..)) => {
+            send.lanes.iter().map(|lane| lane.slot).collect()
+        }
+        Operation::Import(import)
+        | Operation::ImportUnexpired(import)
+        | Operation::Control(ControlOp::Import(import, ..)) => {
+            import.messages.iter().map(|copy| copy.slot).collect()
+        }
+        Operation::Transfer(transfers) | Operation::Control(ControlOp::Transfer(transfers, _)) => {
+            transfers.iter().map(|it| of_receipt(&it.receipt)).collect()
+        }
+        Operation::Control(ControlOp::Requeue(copies)) => {
+            copies.iter().map(|copy| copy.from.lane.slot()).collect()
+        }
+        Operation::Control(ControlOp::Start(all)) => all.iter().map(of_receipt).collect(),
+        Operation::Control(ControlOp::Sleep(sleeps)) => {
+            sleeps.iter().map(|it| of_receipt(&it.receipt)).collect()
+        }
+        Operation::Control(ControlOp::StoreLogs(logs)) => {
+            logs.iter().map(|it| of_receipt(&it.receipt)).collect()
+        }
+        Operation::Control(ControlOp::Append(appends)) => {
+            appends.iter().map(|it| of_receipt(&it.receipt)).collect()
+        }
+        Operation::Control(ControlOp::Wait(sleeps)) => {
+            sleeps.iter().map(|(it, _)| of_receipt(&it.receipt)).collect()
+        }
+        Operation::Control(ControlOp::WakeNamed(wake)) => vec![wake.id.slot()],
+        Operation::Control(
+            ControlOp::Wake(id, _) | ControlOp::ForgetMemos(id) | ControlOp::ForgetLists(id),
+        ) => vec![id.slot()],
+        Operation::Control(ControlOp::ReplayEdited(edit)) => vec![edit.position().lane.slot()],
+        Operation::Control(ControlOp::Cancel(position)) => vec![position.lane.slot()],
+        Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
+        other => {
+            let settled = other.as_settle().into_iter().flat_map(|it| &it.receipts);
+            let in_parts = other.settle_parts().iter().filter_map(|part| part.receipt());
+            let all = settled.map(|(receipt, _)| *receipt).chain(in_parts);
+            all.map(|it| of_receipt(&it)).collect()
+        }
     }
 }

@@ -82,8 +82,15 @@ fn kept_jobs_and_edited_replays_are_golden() {
 
 #[test]
 fn waits_are_golden() {
-    let signal = Signal { frame: Offset(5), bytes: 6 };
-    let states = [WaitState::Open(Some(WallTime(7))), WaitState::Woken(signal), WaitState::TimedOut];
+    let signal = Signal {
+        frame: Offset(5),
+        bytes: 6,
+    };
+    let states = [
+        WaitState::Open(Some(WallTime(7))),
+        WaitState::Woken(signal),
+        WaitState::TimedOut,
+    ];
     let kinds = [WaitKind::Children, WaitKind::Wake, WaitKind::Sleep];
     let waits = states.into_iter().zip(kinds).map(|(state, kind)| Wait {
         key: "k".into(),
@@ -96,9 +103,21 @@ fn waits_are_golden() {
         replayed: Some(WallTime(8)),
         ..JobSpec::default()
     };
-    let sleep = Sleep { receipt: RECEIPT, seconds: 9, copy: None };
-    let wait = NewWait { key: "k".into(), kind: WaitKind::Sleep, timeout_seconds: Some(10) };
-    let wake = NamedWake { id: JobId(11), name: "k".into(), value: Block { at: 12, bytes: 13 } };
+    let sleep = Sleep {
+        receipt: RECEIPT,
+        seconds: 9,
+        copy: None,
+    };
+    let wait = NewWait {
+        key: "k".into(),
+        kind: WaitKind::Sleep,
+        timeout_seconds: Some(10),
+    };
+    let wake = NamedWake {
+        id: JobId(11),
+        name: "k".into(),
+        value: Block { at: 12, bytes: 13 },
+    };
     let commands = vec![
         ControlOp::Wait(vec![(sleep, vec![wait])]),
         ControlOp::WakeNamed(wake),

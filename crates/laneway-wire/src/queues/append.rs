@@ -117,7 +117,9 @@ pub struct Memo {
 }
 
 /// Entries have their own limit, and do not count as items of the request.
-pub(super) fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
     input::with_item_limit(APPEND_ENTRIES_MAX, || input::objects(deserializer)).unwrap_or_else(|| {
         Err(Error::custom(format!(
             "an item can have at most {APPEND_ENTRIES_MAX} entries; split it"

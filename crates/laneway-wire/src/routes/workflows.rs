@@ -5,9 +5,9 @@ use super::inspect::WINDOW;
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::workflows::{
-    AddJobsRequest, AddJobsResponse, ChildPage, ChildResultPage, ChildResultsRequest, DeletedRecords, Job, JobEvent, JobMemoPage, JobNames, JobPage,
-    JobStates, MatchedJobs, SendChildrenRequest, SendJobRequest, SendJobResponse, WakeRequest, Workflow, WorkflowPage,
-    WorkflowRequest,
+    AddJobsRequest, AddJobsResponse, ChildPage, ChildResultPage, ChildResultsRequest, DeletedRecords, Job,
+    JobEvent, JobMemoPage, JobNames, JobPage, JobStates, MatchedJobs, SendChildrenRequest, SendJobRequest,
+    SendJobResponse, WakeRequest, Workflow, WorkflowPage, WorkflowRequest,
 };
 
 const WAIT: Parameter = (

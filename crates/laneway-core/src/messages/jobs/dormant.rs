@@ -248,7 +248,12 @@ impl DormantJobPack {
     pub(crate) fn frames(&self) -> impl Iterator<Item = Offset> {
         let fields = [Field::Arguments, Field::Progress, Field::Attempts];
         self.indexes().flat_map(move |at| {
-            let values = self.template(at).is_truncated.waits().iter().filter_map(Wait::value);
+            let values = self
+                .template(at)
+                .is_truncated
+                .waits()
+                .iter()
+                .filter_map(Wait::value);
             let own = fields.map(|field| self.frame(field, at));
             own.into_iter().flatten().chain(values.map(|value| value.frame))
         })

@@ -20,6 +20,12 @@ pub struct Sleep {
     pub copy: Option<SleepCopy>,
 }
 
+impl Sleep {
+    pub(crate) fn block_mut(&mut self) -> Option<&mut Block> {
+        self.copy.as_mut().map(|copy| &mut copy.block)
+    }
+}
+
 /// The fields are those of a `Requeue`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SleepCopy {
@@ -92,7 +98,11 @@ impl JobRecord {
     pub(crate) fn signals(&self) -> impl Iterator<Item = Signal> + use<> {
         let sleep = self.sleep_state();
         let values = self.waits().iter().filter_map(Wait::value);
-        sleep.signal.into_iter().chain(sleep.unseen).chain(Vec::from_iter(values))
+        sleep
+            .signal
+            .into_iter()
+            .chain(sleep.unseen)
+            .chain(Vec::from_iter(values))
     }
 
     /// `None` if a dormant pack cannot hold its sleep or its waits.

@@ -66,7 +66,10 @@ impl Engine<'_> {
         if let Some(parent) = holder
             && self.tables.children_have_ended(parent.id, &parent.key) == Some(true)
             && let Some(job) = self.tables.stored_job(parent.id)
-            && job.waits().iter().any(|it| it.kind == WaitKind::Children && it.key == parent.key)
+            && job
+                .waits()
+                .iter()
+                .any(|it| it.kind == WaitKind::Children && it.key == parent.key)
         {
             self.may_wake.push(parent.id);
         }
@@ -83,7 +86,11 @@ impl Engine<'_> {
 
     /// The job's next run sends its children anew.
     pub(super) fn forget_children(&mut self, id: JobId) {
-        if self.tables.stored_job(id).is_some_and(|job| job.children_sent() > 0) {
+        if self
+            .tables
+            .stored_job(id)
+            .is_some_and(|job| job.children_sent() > 0)
+        {
             self.edit_record(id, |record| {
                 if let Some(family) = record.family_mut() {
                     family.forgotten = family.sent;

@@ -55,7 +55,9 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
             _ if path.contains("/groups/") => json!({"groupId": "g"}),
             "append" => json!({"receipts": [{"receipt": "r", "at": 0}]}),
             "memos" | "child-results" => json!({"receipt": "r"}),
-            "children" => json!({"receipt": "r", "key": "k", "count": 1, "jobs": [{"queue": "q", "body": "a"}]}),
+            "children" => {
+                json!({"receipt": "r", "key": "k", "count": 1, "jobs": [{"queue": "q", "body": "a"}]})
+            }
             "sleep" => json!({"receipts": [{"receipt": "r", "delay": 1}]}),
             "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),
             _ if is_message && operation.method == "patch" => json!({"delay": 1}),

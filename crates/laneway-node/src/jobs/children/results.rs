@@ -94,7 +94,11 @@ impl AtLeader for ReadResults {
             Err(refusal) => return Ok(Err(refusal)),
         };
         ended.iter_mut().for_each(keep_only_outcome);
-        let places = Vec::from_iter(ended.iter().filter_map(|job| job.record.parent().map(Parent::place)));
+        let places = Vec::from_iter(
+            ended
+                .iter()
+                .filter_map(|job| job.record.parent().map(Parent::place)),
+        );
         let jobs = leader.with_values(ended, self.bytes_max, false).await?;
         if let Some(&unread) = places.get(jobs.len()) {
             pending.retain(|(hash, _)| *hash < unread.0);

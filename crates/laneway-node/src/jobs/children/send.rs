@@ -42,7 +42,10 @@ impl ChildrenRequest {
         } else if self.jobs.is_empty() {
             "jobs must not be empty".to_owned()
         } else if self.at as usize + self.jobs.len() > self.count as usize {
-            format!("at and the number of jobs add up to more than count, which is {}", self.count)
+            format!(
+                "at and the number of jobs add up to more than count, which is {}",
+                self.count
+            )
         } else {
             return Ok(());
         };
@@ -80,7 +83,10 @@ impl Jobs {
                 }))
             };
             let jobs = place_children(&new.jobs);
-            match self.store_jobs(project, parent.slot(), 0, &jobs, &command).await? {
+            match self
+                .store_jobs(project, parent.slot(), 0, &jobs, &command)
+                .await?
+            {
                 WorkflowReply::Added(added) => Ok(self.count_added(&jobs, added)),
                 other => Err(unexpected(&other)),
             }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::messages::controls::ControlOp;
-use laneway_core::messages::jobs::{Append, AppendError, EARLY_MEMOS_MAX, KEYS_MAX, ListKind, OUTPUT_BYTES_MAX};
+use laneway_core::messages::jobs::{
+    Append, AppendError, EARLY_MEMOS_MAX, KEYS_MAX, ListKind, OUTPUT_BYTES_MAX,
+};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation};
 use laneway_replica::Replicas;
 use laneway_storage::codec;
@@ -170,7 +172,9 @@ fn refusal(kind: ListKind, why: AppendError) -> SettleError {
             ErrorCode::MessageTooLarge,
             match kind {
                 ListKind::Output => format!("a job's output can have at most {OUTPUT_BYTES_MAX} bytes"),
-                ListKind::Memos => format!("a job can have at most {KEYS_MAX} memos and waits, or {EARLY_MEMOS_MAX} below feature level 10"),
+                ListKind::Memos => format!(
+                    "a job can have at most {KEYS_MAX} memos and waits, or {EARLY_MEMOS_MAX} below feature level 10"
+                ),
             },
         ),
     })

@@ -91,7 +91,14 @@ impl fmt::Display for EventId {
         )?;
         self.job.map_or(Ok(()), |job| write!(f, "-{job:x}"))?;
         let mut numbers = self.shown.iter().flat_map(|it| {
-            [it.first, it.all.count, it.all.sum, it.missing.count, it.missing.sum, it.has_waited.into()]
+            [
+                it.first,
+                it.all.count,
+                it.all.sum,
+                it.missing.count,
+                it.missing.sum,
+                it.has_waited.into(),
+            ]
         });
         numbers.try_for_each(|number| write!(f, "-{number:x}"))
     }
@@ -101,7 +108,9 @@ impl FromStr for EventId {
     type Err = ParseIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        let parts = text.splitn(15, '-').map(|part| u64::from_str_radix(part, 16).ok());
+        let parts = text
+            .splitn(15, '-')
+            .map(|part| u64::from_str_radix(part, 16).ok());
         let parts: Vec<_> = parts.collect::<Option<_>>().ok_or(ParseIdError)?;
         let [
             started,
@@ -118,7 +127,12 @@ impl FromStr for EventId {
             return Err(ParseIdError);
         };
         let short = |number: u64| u32::try_from(number).map_err(|_| ParseIdError);
-        let tally = |count, sum| Ok(Tally { count: short(count)?, sum: short(sum)? });
+        let tally = |count, sum| {
+            Ok(Tally {
+                count: short(count)?,
+                sum: short(sum)?,
+            })
+        };
         let shown = match *later {
             [] | [_] => None,
             [_, first, count, sum, missing, missing_sum, waited @ (0 | 1)] => Some(Shown {
@@ -155,7 +169,11 @@ mod tests {
 
     #[test]
     fn id_survives_as_text_and_others_are_refused() {
-        for text in ["64a-2-400000001-1f-3-7-abc-1", "64a-2-400000001-1f-3-7-abc-1-9e", "64a-2-400000001-1f-3-7-abc-0-9e-1c-5-fe-2-dc-1"] {
+        for text in [
+            "64a-2-400000001-1f-3-7-abc-1",
+            "64a-2-400000001-1f-3-7-abc-1-9e",
+            "64a-2-400000001-1f-3-7-abc-0-9e-1c-5-fe-2-dc-1",
+        ] {
             assert_eq!(text.parse::<EventId>().unwrap().to_string(), text);
         }
         for wrong in [

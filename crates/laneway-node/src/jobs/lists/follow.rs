@@ -208,7 +208,11 @@ impl Follower<'_> {
         if self.version != Some(page.version) {
             self.version = Some(page.version);
             self.status = self.read_status().await?;
-        } else if let Some(shown) = self.told.shown.filter(|it| it.missing.count > 0 && self.is_run_over()) {
+        } else if let Some(shown) = self
+            .told
+            .shown
+            .filter(|it| it.missing.count > 0 && self.is_run_over())
+        {
             self.start_at(shown.first);
         } else if self.status.job.record.end.is_some() {
             self.told.has_ended = true;
@@ -306,7 +310,12 @@ impl Follower<'_> {
                 self.start_at(place);
                 continue;
             };
-            self.told.shown = Some(Shown { first: place, all, missing: all, has_waited: false });
+            self.told.shown = Some(Shown {
+                first: place,
+                all,
+                missing: all,
+                has_waited: false,
+            });
             self.tell(JobEvent::Resume(run));
         }
         ControlFlow::Continue(())
@@ -315,7 +324,10 @@ impl Follower<'_> {
     /// Makes the reader discard its output, and goes on from this place of the latest run.
     fn start_at(&mut self, first: u32) {
         (self.told.place, self.told.repeated) = (first, 0);
-        self.told.shown = self.told.job.map(|_| Shown { first, ..Shown::default() });
+        self.told.shown = self.told.job.map(|_| Shown {
+            first,
+            ..Shown::default()
+        });
         self.tell(JobEvent::Start(self.told.run));
     }
 

@@ -130,7 +130,11 @@ impl Jobs {
 
     /// Returns false if the job has not ended. The queue only carries the command.
     async fn forget_in(&self, queue: &Queue, id: JobId, with_output: bool) -> Result<bool, RequestError> {
-        let operation = if with_output { ControlOp::ForgetLists(id) } else { ControlOp::ForgetMemos(id) };
+        let operation = if with_output {
+            ControlOp::ForgetLists(id)
+        } else {
+            ControlOp::ForgetMemos(id)
+        };
         let forget = Apply::new(queue, None, Operation::Control(operation));
         match self.messages.apply_at(id.slot(), forget).await.map_err(failed)? {
             MessageReply::Changed(results) => Ok(results.iter().all(Result::is_ok)),

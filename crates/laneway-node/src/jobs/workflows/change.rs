@@ -44,13 +44,18 @@ impl AtLeader for ChangeWorkflow {
         }
         match command {
             WorkflowCommand::Create(_) | WorkflowCommand::CreateDetailed(..) => replicas.check_disk()?,
-            WorkflowCommand::Add(..) | WorkflowCommand::AddDetailed(..) | WorkflowCommand::SendChildren(_) => {
+            WorkflowCommand::Add(..)
+            | WorkflowCommand::AddDetailed(..)
+            | WorkflowCommand::SendChildren(_) => {
                 replicas.check_disk_reserve(blob.len())?;
             }
             WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_) => {}
         }
         let leader = Leader::at_version(replicas, group, version).await?;
-        let is_for_job = matches!(command, WorkflowCommand::CancelJob(_) | WorkflowCommand::SendChildren(_));
+        let is_for_job = matches!(
+            command,
+            WorkflowCommand::CancelJob(_) | WorkflowCommand::SendChildren(_)
+        );
         let reply = leader.propose(MessageCommand::Workflow(command), blob).await?;
         // For a workflow that has ended, the leader may have replied without a log entry.
         if let MessageReply::Workflow(

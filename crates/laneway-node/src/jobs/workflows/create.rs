@@ -290,7 +290,11 @@ impl Jobs {
 
     fn check_member(&self, queue: &Queue, placed: &Placed<'_>) -> Result<(), Error> {
         let (StepJob { key, outgoing, .. }, is_child) = (placed.job, placed.step_name.is_none());
-        let what = if is_child { "a child" } else { "a job of a workflow" };
+        let what = if is_child {
+            "a child"
+        } else {
+            "a job of a workflow"
+        };
         let (message, controls) = (&outgoing.message, &outgoing.controls);
         if queue.is_fifo() || queue.single_slot {
             return Err(Error::invalid(format!(
@@ -302,16 +306,17 @@ impl Jobs {
         for (field, is_given) in [
             ("dedupId", message.dedup_id.is_some()),
             ("uniqueKey", controls.unique.is_some()),
-            ("ttl", controls.ttl_ms.is_some() && !is_child || message.ttl_ms.is_some()),
+            (
+                "ttl",
+                controls.ttl_ms.is_some() && !is_child || message.ttl_ms.is_some(),
+            ),
             ("keep", outgoing.keep_seconds.is_some() && !is_child),
             ("key", key.is_some() && is_child),
             ("jobId", outgoing.job.chosen_id.is_some()),
             ("deliverAt", matches!(controls.due, Some(Due::At(_)))),
         ] {
             if is_given {
-                return Err(Error::invalid(format!(
-                    "{field} does not apply to {what}"
-                )));
+                return Err(Error::invalid(format!("{field} does not apply to {what}")));
             }
         }
         validate::text("key", key.as_deref(), ID_CHARS_MAX)?;

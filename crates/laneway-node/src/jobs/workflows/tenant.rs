@@ -34,7 +34,9 @@ pub(super) fn inherit(group: Option<&str>, jobs: &mut [StepJob]) -> Result<(), E
 }
 
 pub(crate) fn inherit_from_parent(group: Option<&str>, jobs: &mut [StepJob]) -> Result<(), Error> {
-    share(group, jobs, |found| format!("a child has its parent's groupId, which is {found}"))
+    share(group, jobs, |found| {
+        format!("a child has its parent's groupId, which is {found}")
+    })
 }
 
 fn share(group: Option<&str>, jobs: &mut [StepJob], explain: fn(String) -> String) -> Result<(), Error> {

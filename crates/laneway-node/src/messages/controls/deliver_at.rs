@@ -181,7 +181,10 @@ impl Leader<'_> {
                 };
                 *due = Box::pin(self.due_by_clock(position, *due, offset)).await?;
                 if let Some(details) = job.record.details.as_mut().filter(|_| !offset.is_negligible()) {
-                    details.spec.waits.map_deadlines(|deadline| offset.to_clock(deadline));
+                    details
+                        .spec
+                        .waits
+                        .map_deadlines(|deadline| offset.to_clock(deadline));
                 }
             }
         }

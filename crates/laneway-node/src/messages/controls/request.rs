@@ -57,7 +57,7 @@ impl Messages {
 
     fn check_cost(&self, queue: &Queue, message: &NewMessage, cost: u32) -> Result<(), Error> {
         validate::range("cost", cost, 1..=COST_MAX)?;
-        let group = message.group_id.as_deref();
+        let group = message.group_id.as_deref().or(message.tenant.as_deref());
         let of_group = group.map(|group| queue.group_limit(group).unwrap_or_else(|| queue.key_limit()));
         for (whose, limit) in [("the queue", Some(queue.limit())), ("its groupId", of_group)] {
             if let Some(rate) = limit

@@ -86,7 +86,10 @@ impl Messages {
                 }
                 let request = SleepJobs {
                     queue: queue.queue_id(),
-                    sleeps: part.iter().map(|(at, it)| (*it, sleeps[*at].seconds, sleeps[*at].waits.clone())).collect(),
+                    sleeps: part
+                        .iter()
+                        .map(|(at, it)| (*it, sleeps[*at].seconds, sleeps[*at].waits.clone()))
+                        .collect(),
                     bytes_max: call_bytes.min(MOVE_BYTES_MAX),
                 };
                 self.sleep_at(queue, route, request).await
@@ -183,8 +186,18 @@ impl AtLeader for SleepJobs {
             } else {
                 None
             };
-            key_bytes += waits.iter().map(|wait| size_of::<NewWait>() + wait.key.len()).sum::<usize>();
-            sleeps.push((Sleep { receipt, seconds, copy }, waits));
+            key_bytes += waits
+                .iter()
+                .map(|wait| size_of::<NewWait>() + wait.key.len())
+                .sum::<usize>();
+            sleeps.push((
+                Sleep {
+                    receipt,
+                    seconds,
+                    copy,
+                },
+                waits,
+            ));
             if (blob.len() + key_bytes) as u64 >= self.bytes_max || results.len() + sleeps.len() == total {
                 key_bytes = 0;
                 replicas.check_disk_reserve(blob.len())?;

@@ -73,7 +73,10 @@ impl MessageModel {
 
     pub(super) fn send_children(&mut self, new: &NewChildren) -> Result<WorkflowReply, MessageReply> {
         let stale = |error| refused(WorkflowRefusal::Receipt(error));
-        let queue = self.queues.get(&new.queue).ok_or_else(|| stale(ReceiptError::Gone))?;
+        let queue = self
+            .queues
+            .get(&new.queue)
+            .ok_or_else(|| stale(ReceiptError::Gone))?;
         self.check_receipt(queue, new.receipt).map_err(stale)?;
         let id = self.open_job(new.receipt.position);
         let id = id.filter(|id| self.records[id].spec.is_some() && !queue.is_fifo());
@@ -88,7 +91,10 @@ impl MessageModel {
         }
         let twins = indexes.map(|index| sent.iter().find(|it| it.1.index == index).map(|it| it.0));
         let twins = Vec::from_iter(twins);
-        let depth = parent.family().and_then(|it| it.parent.as_ref()).map_or(1, |it| it.depth + 1);
+        let depth = parent
+            .family()
+            .and_then(|it| it.parent.as_ref())
+            .map_or(1, |it| it.depth + 1);
         if twins.contains(&None) {
             if depth > CHILD_DEPTH_MAX {
                 return Err(refused(WorkflowRefusal::TooDeep));
@@ -167,7 +173,9 @@ impl MessageModel {
             let holder = self.records.get(&JobId(child)).and_then(Record::holder);
             if let Some(Parent { id, key, .. }) = holder.cloned()
                 && self.children_have_ended(id, &key) == Some(true)
-                && self.records[&id].waits.contains_key(&name(WaitKind::Children, &key))
+                && self.records[&id]
+                    .waits
+                    .contains_key(&name(WaitKind::Children, &key))
             {
                 self.wake_parent(id);
             }

@@ -82,7 +82,7 @@ impl Message {
 
 impl MessageModel {
     pub(super) fn run_job(&mut self, queue: &Queue, operation: ControlOp) -> Result<MessageReply, Rejection> {
-        let (id, now) = (queue.queue_id(), self.now.wall);
+        let id = queue.queue_id();
         match operation {
             ControlOp::Send(send, jobs) => return self.send(queue, send, &jobs, &[]).map(MessageReply::Sent),
             ControlOp::SendKept(send, jobs, keeps) => {
@@ -121,12 +121,7 @@ impl MessageModel {
                 let results = copies.into_iter().map(|copy| self.requeue(queue, copy));
                 return Ok(MessageReply::Changed(results.collect()));
             }
-            ControlOp::Cancel(position) => {
-                let removed = self
-                    .find_idle(queue, position)
-                    .map(|at| self.take(at, JobEnd::Cancelled));
-                return Ok(MessageReply::Changed(vec![removed.map(|_| now)]));
-            }
+            ControlOp::Cancel(position) => return Ok(self.cancel_idle(queue, position)),
             ControlOp::Import(import, reject_expired, keys) => {
                 return self
                     .import(queue, import, reject_expired, &keys)
@@ -142,9 +137,7 @@ impl MessageModel {
             }
             ControlOp::Debt(_) => return Err(Rejection::Outdated),
             ControlOp::Fence(token) => self.raise_fence(queue, token),
-            ControlOp::Sleep(sleeps) => {
-                return Ok(self.sleep_all(queue, sleeps.into_iter().map(|it| (it, Vec::new())).collect()));
-            }
+            ControlOp::Sleep(sleeps) => return Ok(self.sleep_without_waits(queue, &sleeps)),
             ControlOp::Wait(sleeps) => return Ok(self.sleep_all(queue, sleeps)),
             ControlOp::WakeNamed(wake) => return Ok(MessageReply::Woken(self.wake_named(queue, &wake))),
             ControlOp::Wake(job, signal) => return Ok(self.wake(queue, job, signal)),
@@ -372,6 +365,12 @@ impl MessageModel {
             .is_idle()
             .then_some(at)
             .ok_or(Unchanged::InFlight)
+    }
+
+    fn cancel_idle(&mut self, queue: &Queue, position: Position) -> MessageReply {
+        let found = self.find_idle(queue, position);
+        let removed = found.map(|at| self.take(at, JobEnd::Cancelled));
+        MessageReply::Changed(vec![removed.map(|_| self.now.wall)])
     }
 
     pub(super) fn requeue(&mut self, queue: &Queue, copy: Requeue) -> Result<WallTime, Unchanged> {

@@ -7,7 +7,8 @@ use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset, Slot};
 use laneway_core::messages::controls::Unchanged;
 use laneway_core::messages::jobs::{
-    Append, AppendError, EARLY_MEMOS_MAX, JobId, JobLists, ListKind, NewRecordPack, OUTPUT_BYTES_MAX, PackSource,
+    Append, AppendError, EARLY_MEMOS_MAX, JobId, JobLists, ListKind, NewRecordPack, OUTPUT_BYTES_MAX,
+    PackSource,
 };
 use laneway_core::messages::{MessageReply, Queue};
 use laneway_core::partition::PartitionMachine;

@@ -396,7 +396,8 @@ impl Lockstep {
                 .join_attempts(self.attempts.get(&id).cloned().unwrap_or_default());
             let log = view.record.values()[2].filter(|_| expected.log.is_some());
             let mut spec = view.record.details.take().map(|details| details.spec);
-            spec.iter_mut().for_each(|spec| drop(std::mem::take(&mut spec.waits)));
+            spec.iter_mut()
+                .for_each(|spec| drop(std::mem::take(&mut spec.waits)));
             self.compare_waits(id)?;
             same("what the sender asked for", &spec, &expected.spec)?;
             let lane = value_lane(id.slot());

@@ -5,8 +5,8 @@ use laneway_core::ids::{MessageId, QueueId};
 use laneway_core::messages::DeliveryState::{self, Delayed, Held, Visible};
 use laneway_core::messages::controls::REASON_EXPIRED;
 use laneway_core::messages::jobs::{
-    Bond, DeleteRecords, EditedReplay, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState, KEEP_SECONDS_DEFAULT,
-    NewLog, RecordKind, RestoredJob,
+    Bond, DeleteRecords, EditedReplay, JobEnd, JobId, JobRecord, JobSpec, JobStart, JobState,
+    KEEP_SECONDS_DEFAULT, NewLog, RecordKind, RestoredJob,
 };
 use laneway_core::messages::workflows::{Phase, WorkflowId, WorkflowRefusal, WorkflowReply};
 use laneway_core::messages::{
@@ -374,16 +374,16 @@ impl MessageModel {
 
     /// The record, unless it has expired.
     pub(super) fn job(&self, id: JobId) -> Option<&Record> {
-        self.records
-            .get(&id)
-            .filter(|record @ Record { row, expires, .. }| match (row.member, row.end) {
+        self.records.get(&id).filter(
+            |record @ Record { row, expires, .. }| match (row.member, row.end) {
                 _ if record.holder().is_some() => true,
                 _ if self.keeps_jobs && row.position.is_some() => true,
                 _ if expires.is_some() => Some(self.now.wall) < *expires,
                 (Some(member), _) => self.workflow(member.workflow).is_some(),
                 (None, Some((ended, _))) => self.now.wall < ended.plus_seconds(row.keep_seconds.into()),
                 (None, None) => true,
-            })
+            },
+        )
     }
 
     /// What a reader sees.

@@ -19,8 +19,17 @@ pub(super) struct Sleeper {
 }
 
 impl MessageModel {
+    pub(super) fn sleep_without_waits(&mut self, queue: &Queue, sleeps: &[Sleep]) -> MessageReply {
+        self.sleep_all(queue, sleeps.iter().map(|it| (*it, Vec::new())).collect())
+    }
+
     pub(super) fn sleep_all(&mut self, queue: &Queue, sleeps: Vec<(Sleep, Vec<NewWait>)>) -> MessageReply {
-        MessageReply::Slept(sleeps.iter().map(|(sleep, waits)| self.sleep(queue, *sleep, waits)).collect())
+        MessageReply::Slept(
+            sleeps
+                .iter()
+                .map(|(sleep, waits)| self.sleep(queue, *sleep, waits))
+                .collect(),
+        )
     }
 
     fn sleep(

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use laneway_core::command::Block;
 use laneway_core::messages::Queue;
-use laneway_core::messages::jobs::{JobId, KEYS_MAX, ListKind, NamedWake, NewWait, SleepError, WaitKind, WakeError};
+use laneway_core::messages::jobs::{
+    JobId, KEYS_MAX, ListKind, NamedWake, NewWait, SleepError, WaitKind, WakeError,
+};
 use laneway_core::time::WallTime;
 
 use super::MessageModel;
@@ -41,7 +43,9 @@ impl MessageModel {
             *is_awaited = true;
             let has_children_left = self.children_have_ended(id, &wait.key) == Some(false);
             ends.extend(match *outcome {
-                Outcome::Pending(deadline) if wait.kind != WaitKind::Children || has_children_left => deadline,
+                Outcome::Pending(deadline) if wait.kind != WaitKind::Children || has_children_left => {
+                    deadline
+                }
                 _ => Some(now),
             });
         }
@@ -68,7 +72,9 @@ impl MessageModel {
             None if self.has_room_for_keys(id, 1) => false,
             None => return Err(WakeError::Full),
             Some((Outcome::Value(_), _)) => return Err(WakeError::AlreadyWoken),
-            Some((Outcome::Pending(deadline), is_awaited)) if deadline.is_none_or(|it| now < it) => *is_awaited,
+            Some((Outcome::Pending(deadline), is_awaited)) if deadline.is_none_or(|it| now < it) => {
+                *is_awaited
+            }
             Some(_) => return Err(WakeError::TimedOut),
         };
         if is_awaited && job.sleep.receives.is_some() && self.messages[at].release_time() > Some(now) {
@@ -82,12 +88,14 @@ impl MessageModel {
     /// A run begins.
     pub(super) fn time_out_waits(&mut self, id: JobId) {
         let now = self.now.wall;
-        self.record_mut(id).waits.retain(|(kind, _), (outcome, is_awaited)| {
-            *is_awaited = false;
-            if matches!(*outcome, Outcome::Pending(Some(deadline)) if deadline <= now) {
-                *outcome = Outcome::Timeout;
-            }
-            *kind != WaitKind::Children as u8
-        });
+        self.record_mut(id)
+            .waits
+            .retain(|(kind, _), (outcome, is_awaited)| {
+                *is_awaited = false;
+                if matches!(*outcome, Outcome::Pending(Some(deadline)) if deadline <= now) {
+                    *outcome = Outcome::Timeout;
+                }
+                *kind != WaitKind::Children as u8
+            });
     }
 }

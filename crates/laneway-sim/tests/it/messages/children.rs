@@ -17,9 +17,14 @@ impl Generator {
     /// Mostly for a job that is running. `None` leaves the step to the other commands.
     pub(super) fn draw_children(&mut self) -> Option<MessageCommand> {
         let (queue, tables) = (self.queues[1], self.pair.machine.messages());
-        let running = tables.receipts_in_flight(queue).filter(|it| tables.job_id(it.position).is_some());
-        let running = running.choose(&mut self.rng).filter(|_| self.rng.random_ratio(9, 10));
-        let receipt = running.or_else(|| Some(self.receipts.iter().rev().take(8).choose(&mut self.rng)?.1))?;
+        let running = tables
+            .receipts_in_flight(queue)
+            .filter(|it| tables.job_id(it.position).is_some());
+        let running = running
+            .choose(&mut self.rng)
+            .filter(|_| self.rng.random_ratio(9, 10));
+        let receipt =
+            running.or_else(|| Some(self.receipts.iter().rev().take(8).choose(&mut self.rng)?.1))?;
         let id = tables.job_id(receipt.position);
         let (key, count) = self.pick(&[("a", 1), ("a", 1), ("a", 1), ("b", 2), ("b", 2), ("b", 3)]);
         let is_sent = id.and_then(|id| self.pair.machine.messages().children_have_ended(id, key));
@@ -90,12 +95,21 @@ pub(super) fn cases(record: &JobRecord, is_dormant: bool) -> Vec<String> {
     let all = [
         ("held after its end", bond == Some(Bond::Held) && end.is_some()),
         ("replayed as a child", bond == Some(Bond::Replayed)),
-        ("cancelled as a child", bond == Some(Bond::Released) && end == Some(JobEnd::Cancelled)),
-        ("as a grandchild", record.parent().is_some_and(|parent| parent.depth > 1)),
+        (
+            "cancelled as a child",
+            bond == Some(Bond::Released) && end == Some(JobEnd::Cancelled),
+        ),
+        (
+            "as a grandchild",
+            record.parent().is_some_and(|parent| parent.depth > 1),
+        ),
         ("dormant as a parent", is_parent && is_dormant),
         ("dead as a parent", is_parent && end == Some(JobEnd::DeadLettered)),
         ("in a workflow as a parent", is_parent && record.member.is_some()),
-        ("with forgotten children", record.family().is_some_and(|it| it.forgotten > 0)),
+        (
+            "with forgotten children",
+            record.family().is_some_and(|it| it.forgotten > 0),
+        ),
     ];
     let seen = all.iter().filter(|it| it.1);
     seen.map(|(case, _)| format!("job {case}")).collect()

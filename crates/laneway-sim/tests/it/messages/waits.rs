@@ -40,7 +40,13 @@ impl Generator {
     }
 
     fn draw_keys(&mut self) -> Vec<NewWait> {
-        let kinds = [WaitKind::Wake, WaitKind::Wake, WaitKind::Wake, WaitKind::Sleep, WaitKind::Children];
+        let kinds = [
+            WaitKind::Wake,
+            WaitKind::Wake,
+            WaitKind::Wake,
+            WaitKind::Sleep,
+            WaitKind::Children,
+        ];
         Vec::from_iter((0..self.rng.random_range(0..4)).map(|_| NewWait {
             key: self.pick(&NAMES).into(),
             kind: self.pick(&kinds),

@@ -390,7 +390,10 @@ impl Generator {
             }
             seen.extend((record.start.returns > 0).then(|| "job given back".to_owned()));
             seen.extend(super::sleep::cases(&record, tables.job_record(*id).is_none()));
-            seen.extend(super::waits::cases(&tables.stored_job(*id).unwrap(), tables.job_record(*id).is_none()));
+            seen.extend(super::waits::cases(
+                &tables.stored_job(*id).unwrap(),
+                tables.job_record(*id).is_none(),
+            ));
             seen.extend(super::children::cases(&record, tables.job_record(*id).is_none()));
             seen.extend(record.result.map(|_| "job result".to_owned()));
             seen.extend(record.progress.map(|_| "job progress".to_owned()));

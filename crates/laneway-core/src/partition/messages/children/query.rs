@@ -60,11 +60,15 @@ impl MessageTables {
         let child = self.index.children.held(id, (0, 0)).next()?;
         let (number, record) = (self.records[&child].parent()?.number, self.stored_job(id)?);
         let family = record.family()?;
-        (family.forgotten..family.sent).contains(&number).then_some(record)
+        (family.forgotten..family.sent)
+            .contains(&number)
+            .then_some(record)
     }
 
     fn current_tallies(&self, id: JobId, from: u128) -> impl Iterator<Item = (u128, Tally)> {
-        let tallies = self.parent_of_held(id).map(|_| self.index.children.tallies(id, from));
+        let tallies = self
+            .parent_of_held(id)
+            .map(|_| self.index.children.tallies(id, from));
         tallies.into_iter().flatten()
     }
 

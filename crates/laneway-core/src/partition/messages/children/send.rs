@@ -1,16 +1,19 @@
 //! Sending the children of a running job.
 
+use crate::messages::Rejection;
 use crate::messages::jobs::{
     Bond, CHILD_DEPTH_MAX, CHILDREN_MAX, Family, JobId, JobRecord, KEYS_MAX, NewChildren, Parent,
     child_key_hash,
 };
 use crate::messages::workflows::{WorkflowRefusal, WorkflowReply};
-use crate::messages::Rejection;
 use crate::partition::messages::Engine;
 use crate::partition::messages::workflows::commands::{Checked, Placement, refuse, reject};
 
 impl Engine<'_> {
-    pub(in crate::partition::messages) fn send_children(&mut self, new: &NewChildren) -> Checked<WorkflowReply> {
+    pub(in crate::partition::messages) fn send_children(
+        &mut self,
+        new: &NewChildren,
+    ) -> Checked<WorkflowReply> {
         let (id, parent) = self.running_parent(new)?;
         let key = child_key_hash(&new.key);
         let places = &self.tables.index.children.places;
@@ -65,10 +68,20 @@ impl Engine<'_> {
     }
 
     /// A new key needs room for all its children, so that none of them runs in vain.
-    fn check_child_limits(&self, id: JobId, parent: &JobRecord, new: &NewChildren, added: usize) -> Checked<()> {
+    fn check_child_limits(
+        &self,
+        id: JobId,
+        parent: &JobRecord,
+        new: &NewChildren,
+        added: usize,
+    ) -> Checked<()> {
         let index = &self.tables.index.children;
         let is_new_key = !index.tallies.contains_key(&(id, child_key_hash(&new.key)));
-        let needed = if is_new_key { new.count.into() } else { added as u64 };
+        let needed = if is_new_key {
+            new.count.into()
+        } else {
+            added as u64
+        };
         let held = index.child_counts.get(&id).copied().unwrap_or(0);
         if parent.parent().is_some_and(|it| it.depth >= CHILD_DEPTH_MAX) {
             refuse(WorkflowRefusal::TooDeep)
@@ -82,7 +95,14 @@ impl Engine<'_> {
     }
 
     /// Stores the job at `at` of the command.
-    fn store_child(&mut self, id: JobId, parent: &JobRecord, new: &NewChildren, at: u32, number: u32) -> JobId {
+    fn store_child(
+        &mut self,
+        id: JobId,
+        parent: &JobRecord,
+        new: &NewChildren,
+        at: u32,
+        number: u32,
+    ) -> JobId {
         let (job, lifetime) = (&new.jobs.jobs[at as usize], new.lifetimes[at as usize]);
         let (spec, now) = (parent.spec().expect("a parent has details"), self.now.wall);
         let mut record = self.new_record(job.queue, now, job.seed);
@@ -95,7 +115,9 @@ impl Engine<'_> {
             ttl_ms: lifetime.ttl_ms,
         };
         record.position = Some(self.append_job(job, &record, &placement));
-        let workflow = parent.member.and_then(|it| self.tables.workflows.get(&it.workflow));
+        let workflow = parent
+            .member
+            .and_then(|it| self.tables.workflows.get(&it.workflow));
         let inherited_keep = workflow.map_or(parent.keep_seconds, |it| it.plan.keep_seconds);
         record.keep_seconds = lifetime.keep_seconds.unwrap_or(inherited_keep);
 

@@ -216,7 +216,9 @@ impl MessageTables {
         };
         record.position.map_or_else(|| record.end.is_some(), has_message)
             && record.member.is_none_or(has_step)
-            && record.parent().is_none_or(|it| it.id.slot() == id.slot() && it.index < it.count)
+            && record
+                .parent()
+                .is_none_or(|it| it.id.slot() == id.slot() && it.index < it.count)
             && (record.end.is_none() || record.start == JobStart::default())
             && record.sleep_state().saved_receives.is_none_or(|receives| {
                 let lane = record.position.and_then(|at| self.lanes.get(&at.lane));

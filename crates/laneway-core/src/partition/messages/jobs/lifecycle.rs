@@ -4,7 +4,9 @@ use crate::command::Block;
 use crate::ids::{MessageId, QueueId, Slot};
 use crate::messages::controls::{ControlOp, Controls};
 use crate::messages::forms::{receive_op, settle_op};
-use crate::messages::jobs::{Bond, JobDetails, JobEnd, JobId, JobOptions, JobRecord, JobStart, Keep, RECORDS_MAX};
+use crate::messages::jobs::{
+    Bond, JobDetails, JobEnd, JobId, JobOptions, JobRecord, JobStart, Keep, RECORDS_MAX,
+};
 use crate::messages::workflows::Phase;
 use crate::messages::{Delivery, Operation, Position, Rejection, uuid_v7};
 use crate::partition::messages::{Engine, MessageTables};

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::messages::controls::Unchanged;
 use crate::messages::jobs::{
-    Append, AppendError, EARLY_MEMOS_MAX, JobId, JobLists, JobRecord, KEYS_MAX, List, ListKind, OUTPUT_BYTES_MAX,
+    Append, AppendError, EARLY_MEMOS_MAX, JobId, JobLists, JobRecord, KEYS_MAX, List, ListKind,
+    OUTPUT_BYTES_MAX,
 };
 use crate::messages::{MessageKey, MessageReply};
 use crate::partition::LoadError;

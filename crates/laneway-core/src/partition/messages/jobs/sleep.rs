@@ -53,7 +53,12 @@ impl Engine<'_> {
         MessageReply::Slept(results.collect())
     }
 
-    fn sleep_job(&mut self, queue: QueueId, sleep: &Sleep, waits: Option<&[NewWait]>) -> Result<(), SleepError> {
+    fn sleep_job(
+        &mut self,
+        queue: QueueId,
+        sleep: &Sleep,
+        waits: Option<&[NewWait]>,
+    ) -> Result<(), SleepError> {
         self.check_receipt(queue, sleep.receipt)
             .map_err(SleepError::Receipt)?;
         let from = sleep.receipt.position;

@@ -21,7 +21,9 @@ impl MessageTables {
 }
 
 fn find(waits: &[Wait], key: &str, kind: WaitKind) -> Option<usize> {
-    waits.iter().position(|wait| wait.kind == kind && *wait.key == *key)
+    waits
+        .iter()
+        .position(|wait| wait.kind == kind && *wait.key == *key)
 }
 
 impl Engine<'_> {
@@ -122,7 +124,11 @@ impl Engine<'_> {
 
     pub(super) fn clear_waits(&mut self, id: JobId) {
         let mut old = Vec::new();
-        if self.tables.stored_job(id).is_some_and(|job| !job.waits().is_empty()) {
+        if self
+            .tables
+            .stored_job(id)
+            .is_some_and(|job| !job.waits().is_empty())
+        {
             self.edit_waits(id, |waits| old = std::mem::take(waits));
         }
         for value in old.iter().filter_map(Wait::value) {

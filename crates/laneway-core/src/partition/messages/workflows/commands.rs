@@ -178,7 +178,11 @@ impl Engine<'_> {
         Ok(names)
     }
 
-    pub(in crate::partition::messages) fn check_room_for_jobs(&self, jobs: usize, workflows: usize) -> Checked<()> {
+    pub(in crate::partition::messages) fn check_room_for_jobs(
+        &self,
+        jobs: usize,
+        workflows: usize,
+    ) -> Checked<()> {
         if jobs > 0 && self.tables.lanes.len() >= self.limits.lanes_max as usize {
             return reject(Rejection::LanesFull);
         }

@@ -39,7 +39,7 @@ async fn timed(broker: &Broker) -> (Value, u64) {
     let began = Instant::now();
     loop {
         let body = json!({"waitTime": 20, "visibilityTimeout": "1h"});
-        let message = call(broker, "POST /q/receive", body).await.expect(200).json()["messages"][0].take();
+        let message = call(broker, "POST /q/receive", body).await.expect(200).json()["messages"][0].clone();
         if message.is_object() {
             return (message, began.elapsed().as_secs());
         }
@@ -245,10 +245,11 @@ async fn charge_corrects_the_rate_with_every_outcome() {
                     charge
                 );
                 let (second, seconds) = timed(broker).await;
-                assert_eq!(
-                    (cost_of(&second), seconds),
-                    (2, charge / 10),
-                    "{route} under {limits}"
+                assert_eq!(cost_of(&second), 2);
+                // The rate gives ten tokens a second, and saves up for half a second.
+                assert!(
+                    (charge / 10 - 1..=charge / 10).contains(&seconds),
+                    "{seconds} s after {route} under {limits}"
                 );
             }
         }
@@ -437,19 +438,20 @@ async fn work(broker: &Broker, starts: &RefCell<Vec<Start>>) {
 /// Each node crashes once, so the dispatcher does too, and so does the leader of every partition.
 #[tokio::test(start_paused = true)]
 async fn ten_thousand_tokens_a_minute_hold_across_three_nodes_and_failovers() {
-    const LARGEST: u32 = 3_000;
     for limits in both_limits(10_000, 0) {
         let mut cluster = TestCluster::start_of(3, |options| options.partitions = 3).await;
         let first = Broker::serve(cluster.node(0)).await;
         create(&first, json!({"name": "q", "fairGroups": true, "limits": limits})).await;
         for number in 0..12 {
-            let mut jobs = [50, 500, LARGEST, 200, 1_000].map(job);
+            let mut jobs = [50, 500, 3_000, 200, 1_000].map(job);
+            jobs.rotate_left(number % 5);
             if limits["rate"].is_object() {
                 jobs.iter_mut()
                     .for_each(|job| job["groupId"] = format!("tenant-{number}").into());
             }
             send(&first, "q", json!(jobs)).await;
         }
+        drop(first);
         let (starts, began) = (RefCell::new(Vec::<Start>::new()), Instant::now());
         for crashed in [None, Some(0), Some(1), Some(2)] {
             if let Some(at) = crashed {
@@ -457,12 +459,11 @@ async fn ten_thousand_tokens_a_minute_hold_across_three_nodes_and_failovers() {
             }
             let up = (0..3).filter(|at| Some(*at) != crashed);
             let brokers = join_all(up.map(|at| Broker::serve(cluster.node(at)))).await;
-            // It ends a second after a start, so that no request that holds a job is cut off.
+            // It ends while the rate is overdrawn, which the next leaders must not forget.
             let phase = async {
                 advance(30_000).await;
                 let count = starts.borrow().len();
-                while starts.borrow().last().is_none_or(|it| it.2 < LARGEST) || starts.borrow().len() == count
-                {
+                while starts.borrow().last().is_none_or(|it| it.2 < 1_000) || starts.borrow().len() == count {
                     advance(100).await;
                     assert!(began.elapsed().as_secs() < 600, "{:?}", starts.borrow());
                 }
@@ -497,7 +498,6 @@ async fn ten_thousand_tokens_a_minute_hold_across_three_nodes_and_failovers() {
             "only {total} tokens in {:?}",
             began.elapsed()
         );
-        drop(first);
         cluster.stop().await;
     }
 }

@@ -21,10 +21,18 @@ impl Lockstep {
         same("keys of children", tables.child_keys(id) as usize, keys.len())?;
         for key in keys {
             let (children, has_ended) = (model.children(id, &key), model.children_have_ended(id, &key));
-            same("children have ended", tables.children_have_ended(id, &key), has_ended)?;
+            same(
+                "children have ended",
+                tables.children_have_ended(id, &key),
+                has_ended,
+            )?;
             let read = ended.extract_if(.., |job| job.record.parent().is_some_and(|it| it.key == key));
             let expected = children.iter().map(|it| it.0).filter(|_| has_ended == Some(true));
-            same("ended children", Vec::from_iter(read.map(|job| job.id)), expected.collect())?;
+            same(
+                "ended children",
+                Vec::from_iter(read.map(|job| job.id)),
+                expected.collect(),
+            )?;
             let is_pending = has_ended == Some(false) && children.len() == children[0].1.count as usize;
             same("pending children", pending.remove(&key), is_pending)?;
         }

@@ -123,7 +123,11 @@ async fn work(run: &Run, mut client: Client, saw_first: &Cell<Option<JobId>>) ->
                 }
             }
             client.pause(0..=300).await;
-            let sleeps = [JobSleep { receipt, seconds: SLEEP_SECONDS, waits: Vec::new() }];
+            let sleeps = [JobSleep {
+                receipt,
+                seconds: SLEEP_SECONDS,
+                waits: Vec::new(),
+            }];
             let sleep = client
                 .broker
                 .on_queue(&run.queue, None, async move |api, queue, _| {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_util::future::try_join;
 use laneway_core::messages::jobs::{JobId, NewWait, WaitKind};
 use laneway_node::messages::{
-    DEFAULT_PROJECT, Delivered, JobRequest, JobSleep, QueueRef, ReceiveMode, ReceiveRequest, SLEEP_SECONDS_MAX,
-    SettleAction,
+    DEFAULT_PROJECT, Delivered, JobRequest, JobSleep, QueueRef, ReceiveMode, ReceiveRequest,
+    SLEEP_SECONDS_MAX, SettleAction,
 };
 
 use super::{Checked, Client, Run, STEP_MAX, VISIBILITY_SECONDS, text, until};
@@ -34,7 +34,9 @@ pub(super) async fn run(connect: &impl Fn() -> Client) -> Checked {
         while client.broker.may_work().await {
             client.pause(100..=1_000).await;
             // A rolling upgrade begins below the level that brings costs and waits.
-            let has_level = client.broker.on_queue(&run.queue, None, async |api, _, _| Ok(api.takes_costs()));
+            let has_level = client
+                .broker
+                .on_queue(&run.queue, None, async |api, _, _| Ok(api.takes_costs()));
             if has_level.await.unwrap_or(false) {
                 Box::pin(run_job(&run, &mut client, &mut rival)).await?;
                 client.broker.shared.count("job waited");
@@ -61,7 +63,9 @@ async fn run_job(run: &Run, client: &mut Client, rival: &mut Client) -> Checked 
     match winners[..] {
         [] if result.as_deref() == Some(TIMED_OUT) => Ok(()),
         [winner] if result.as_deref() == Some(winner.as_bytes()) => Ok(()),
-        _ => Err(format!("job {id} took the values {winners:?}, and saw {result:?}")),
+        _ => Err(format!(
+            "job {id} took the values {winners:?}, and saw {result:?}"
+        )),
     }
 }
 
@@ -75,7 +79,9 @@ async fn wake(client: &mut Client, id: JobId, value: &'static str) -> Checked<Op
             let job = api.job(DEFAULT_PROJECT, id, 0, Box::pin(pending())).await?.job;
             match api.wake_job(&job, Some(NAME), value.as_bytes(), Some(&key)).await {
                 Ok(()) => Ok(Some(value)),
-                Err(error) if matches!(error.code, "already_woken" | "wait_timed_out" | "job_ended") => Ok(None),
+                Err(error) if matches!(error.code, "already_woken" | "wait_timed_out" | "job_ended") => {
+                    Ok(None)
+                }
                 Err(error) => Err(error),
             }
         });
@@ -94,9 +100,12 @@ async fn work(run: &Run, mut client: Client) -> Checked {
             visibility_seconds: Some(VISIBILITY_SECONDS),
             ..ReceiveRequest::default()
         };
-        let receive = client.broker.on_queue(&run.queue, None, async move |api, queue, _| {
-            api.receive_until(queue, request, ReceiveMode::Key(None), Box::pin(pending())).await
-        });
+        let receive = client
+            .broker
+            .on_queue(&run.queue, None, async move |api, queue, _| {
+                api.receive_until(queue, request, ReceiveMode::Key(None), Box::pin(pending()))
+                    .await
+            });
         for Delivered { received, job } in receive.await.unwrap_or_default() {
             let id = job.ok_or_else(|| format!("{received:?} is no job"))?.id;
             let receipt = received.receipt.to_string();
@@ -104,8 +113,12 @@ async fn work(run: &Run, mut client: Client) -> Checked {
             // The lease may be lost by now, which is no odd refusal.
             let read = client.ask(async move |api| Ok(api.outcomes_of_delivery(&queue, &own, None).await));
             let Ok(Ok(mut page)) = read.await else { continue };
-            let seen = page.items.pop().map(|it| it.value.unwrap_or(Bytes::from_static(TIMED_OUT)));
-            if let Some((other, earlier)) = std::mem::replace(&mut last_seen, seen.clone().map(|seen| (id, seen)))
+            let seen = page
+                .items
+                .pop()
+                .map(|it| it.value.unwrap_or(Bytes::from_static(TIMED_OUT)));
+            if let Some((other, earlier)) =
+                std::mem::replace(&mut last_seen, seen.clone().map(|seen| (id, seen)))
                 && other == id
                 && seen.as_ref() != Some(&earlier)
             {
@@ -131,9 +144,11 @@ async fn wait(run: &Run, client: &mut Client, receipt: String) {
             timeout_seconds: Some(TIMEOUT_SECONDS),
         }],
     }];
-    let sleep = client.broker.on_queue(&run.queue, None, async move |api, queue, _| {
-        api.sleep_jobs(queue, &sleeps, Vec::new()).await
-    });
+    let sleep = client
+        .broker
+        .on_queue(&run.queue, None, async move |api, queue, _| {
+            api.sleep_jobs(queue, &sleeps, Vec::new()).await
+        });
     // After a failure the lease expires, and the job runs again.
     drop(sleep.await);
 }

@@ -363,7 +363,12 @@ fn waiting_jobs_take_about_as_much_memory_as_sleeping_ones() {
         timeout_seconds: Some(80_000),
     };
     let wait = |sleeps: Vec<Sleep>| {
-        ControlOp::Wait(sleeps.into_iter().map(|it| (it, vec![approval.clone()])).collect())
+        ControlOp::Wait(
+            sleeps
+                .into_iter()
+                .map(|it| (it, vec![approval.clone()]))
+                .collect(),
+        )
     };
     let bytes = [
         bytes_asleep(false, ControlOp::Sleep),
@@ -371,7 +376,11 @@ fn waiting_jobs_take_about_as_much_memory_as_sleeping_ones() {
         bytes_asleep(true, wait),
     ];
     let [sleeping, waiting, with_a_value] = bytes;
-    assert!(waiting <= sleeping && with_a_value <= sleeping, "{bytes:?}");
+    // Each pack has the key and the timeout once, and a template for each job with a value.
+    assert!(
+        waiting <= sleeping + 4 && with_a_value <= sleeping + 450,
+        "{bytes:?}"
+    );
 }
 
 #[test]

@@ -254,7 +254,7 @@ async fn dormant_dead_jobs_are_followed_and_replayed_with_or_without_their_memos
         for _ in 0..JOBS {
             let message = next(broker, "q").await;
             assert_eq!(stored_memos(broker, &message).await.len(), usize::from(!forgets));
-            assert_eq!(emit(broker, &message, 1, &["b"]).await, "ok");
+            assert_eq!(emit(broker, &message, usize::from(!forgets), &["b"]).await, "ok");
         }
     }
 }

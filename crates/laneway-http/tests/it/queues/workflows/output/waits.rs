@@ -62,17 +62,31 @@ async fn first_value_wins_and_ends_only_its_own_wait() {
     let job = record(broker, &first).await;
     assert_eq!(json!([job["state"], job["attempts"]]), json!(["waiting", 0]));
     assert_eq!(column(&job["waits"], "/key"), json!(["a", "b", "nap"]));
-    assert_eq!(json!([job["waits"][0]["timeoutAt"], job["waits"][2]["timeoutAt"]]), json!([null, job["dueAt"]]));
+    assert_eq!(
+        json!([job["waits"][0]["timeoutAt"], job["waits"][2]["timeoutAt"]]),
+        json!([null, job["dueAt"]])
+    );
 
     wake(broker, &first, "a", json!("yes")).await.expect(204);
-    assert_error(&wake(broker, &first, "a", json!("no")).await, 409, "already_woken");
+    assert_error(
+        &wake(broker, &first, "a", json!("no")).await,
+        409,
+        "already_woken",
+    );
     let second = next(broker, "q").await;
     let woken = |key, value| json!({"key": key, "kind": "wake", "value": value});
     assert_eq!(
         outcomes(broker, &second).await,
-        json!([woken("early", json!(1)), woken("a", json!("yes")), woken("nap", json!(2))])
+        json!([
+            woken("early", json!(1)),
+            woken("a", json!("yes")),
+            woken("nap", json!(2))
+        ])
     );
-    assert_eq!(json!([second["receiveCount"], second["job"]["woken"]]), json!([1, null]));
+    assert_eq!(
+        json!([second["receiveCount"], second["job"]["woken"]]),
+        json!([1, null])
+    );
 
     // This value arrives after the run has read its outcomes, and before it sleeps.
     wake(broker, &first, "b", Value::Null).await.expect(204);
@@ -103,7 +117,9 @@ async fn timeout_counts_from_the_first_run_and_outlasts_a_replay() {
         assert_eq!(outcomes(broker, &run).await[0], timed_out);
         assert_error(&wake(broker, first, "a", json!(2)).await, 409, "wait_timed_out");
         settle(broker, "q/dead-letter", json!([run["receipt"]])).await;
-        broker.until(&job_path(first, ""), |job| job["hasDeadLetter"] == true).await;
+        broker
+            .until(&job_path(first, ""), |job| job["hasDeadLetter"] == true)
+            .await;
         let dead = record(broker, first).await;
         let replay = format!("/v1/job-actions/replay?queue=q&forgetMemos={forgets}");
         broker.request("POST", &replay, "").await.expect(200);
@@ -134,9 +150,15 @@ async fn dormant_jobs_keep_their_waits_values_and_timeline() {
         assert_eq!(record(broker, run).await, *job);
         wake(broker, run, "a", "yes".into()).await.expect(204);
         let run = next(broker, "q").await;
-        assert_eq!(column(&outcomes(broker, &run).await, "/value"), json!([number, "yes"]));
+        assert_eq!(
+            column(&outcomes(broker, &run).await, "/value"),
+            json!([number, "yes"])
+        );
         ack(broker, "q", &run, Value::Null).await;
-        assert_eq!(column(&record(broker, &run).await["timeline"], "/slept"), json!([true, null]));
+        assert_eq!(
+            column(&record(broker, &run).await["timeline"], "/slept"),
+            json!([true, null])
+        );
     }
 }
 
@@ -162,7 +184,10 @@ async fn waits_of_a_workflow_survive_a_split_and_the_loss_of_nodes() {
     for (number, (workflow, run)) in all.iter().enumerate() {
         wake(broker, run, "a", "yes".into()).await.expect(204);
         let run = next(broker, "q").await;
-        assert_eq!(column(&outcomes(broker, &run).await, "/value"), json!([number, "yes"]));
+        assert_eq!(
+            column(&outcomes(broker, &run).await, "/value"),
+            json!([number, "yes"])
+        );
         ack(broker, "q", &run, Value::Null).await;
         assert_eq!(read(broker, workflow).await["state"], "succeeded");
     }
@@ -176,7 +201,9 @@ async fn memos_and_waits_share_their_limit_and_large_values_come_in_pages() {
         wake(broker, run, name, large.clone()).await.expect(204);
     }
     assert!(column(&outcomes(broker, run).await, "/value") == json!(vec![large; 5]));
-    wake(broker, run, "f", "x".repeat(64 << 10).into()).await.expect(413);
+    wake(broker, run, "f", "x".repeat(64 << 10).into())
+        .await
+        .expect(413);
     for at in (0..9_995).step_by(1_000) {
         let memos = Value::from_iter((at..9_995.min(at + 1_000)).map(|at| json!({"key": at.to_string()})));
         assert_eq!(append(broker, run, json!({"at": at, "memos": memos})).await, "ok");
@@ -212,31 +239,50 @@ async fn refused_wait_leaves_the_job_running() {
     create(broker, json!({"name": "q", "type": "fifo"})).await;
     send(broker, "q", json!([{"body": "{}", "keep": 60, "groupId": "g"}])).await;
     let run = &next(broker, "q").await;
-    let read = call(broker, "POST /q/memos", json!({"receipt": run["receipt"], "waits": true})).await;
+    let read = call(
+        broker,
+        "POST /q/memos",
+        json!({"receipt": run["receipt"], "waits": true}),
+    )
+    .await;
     for refusal in [
         read.expect(400).json(),
         wake(broker, run, "a", 1.into()).await.expect(400).json(),
         wait(broker, run, json!([{"key": "a"}])).await,
     ] {
-        assert!(refusal["error"]["message"].as_str().unwrap().ends_with("use a standard queue"), "{refusal}");
+        assert!(
+            refusal["error"]["message"]
+                .as_str()
+                .unwrap()
+                .ends_with("use a standard queue"),
+            "{refusal}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn waits_need_their_feature_level_and_plain_sleeps_do_not() {
-    let cluster = TestCluster::start_of(3, |options| options.settings.feature_level_max = FeatureLevel::FLOOR).await;
+    let cluster = TestCluster::start_of(3, |options| {
+        options.partitions = 1;
+        options.settings.feature_level_max = FeatureLevel::FLOOR;
+    })
+    .await;
     for node in 0..3 {
         let broker = &Broker::serve(cluster.node(node)).await;
         if node == 0 {
             create(broker, json!({"name": "q"})).await;
         }
-        send_to_slot(broker, "q", 7, json!([{"body": "{}", "keep": "1h"}])).await;
-        let run = &next(broker, "q").await;
+        let run = &start_job(broker).await;
         let item = json!({"receipt": run["receipt"], "waits": [{"key": "a"}]});
         for refusal in [
             wake(broker, run, "a", 1.into()).await,
             call(broker, "POST /q/sleep", json!({"receipts": [item]})).await,
-            call(broker, "POST /q/memos", json!({"receipt": run["receipt"], "waits": true})).await,
+            call(
+                broker,
+                "POST /q/memos",
+                json!({"receipt": run["receipt"], "waits": true}),
+            )
+            .await,
         ] {
             assert!(refusal.expect(409).body.contains("needs feature level 10"));
         }
@@ -255,7 +301,10 @@ async fn follower_gets_each_value_once_across_waits() {
         let repeats = spans.iter().rev().map(|span| json!({"repeat": [span]}));
         let mut output = Vec::from_iter([json!({"value": "plan"})].into_iter().chain(repeats));
         output.push(json!({"value": format!("v{step}")}));
-        assert_eq!(append(broker, &run, json!({"at": at, "output": output})).await, "ok");
+        assert_eq!(
+            append(broker, &run, json!({"at": at, "output": output})).await,
+            "ok"
+        );
         at += output.len();
         spans.push([at - 1, at]);
         let key = format!("k{step}");
@@ -281,7 +330,10 @@ async fn follower_starts_again_if_a_later_run_emits_other_values() {
         (&[&["a", "b"], &["a"]], "a b resume start1 a"),
         (&[&["a"], &[]], "a resume start1"),
         (&[&["a"], &[], &["a", "b"]], "a resume resume b"),
-        (&[&["a", "b"], &["c"], &["c", "d"]], "a b resume start1 c resume d"),
+        (
+            &[&["a", "b"], &["c"], &["c", "d"]],
+            "a b resume start1 c resume d",
+        ),
     ];
     let broker = &Broker::start().await;
     create(broker, json!({"name": "q"})).await;
@@ -306,12 +358,20 @@ async fn reset_takes_back_the_output_of_a_failed_call() {
     let (broker, run) = &running().await;
     emit(broker, run, 0, &["Answer:", "The", "sky"]).await;
     let output = json!([{"reset": true}, {"repeat": [[0, 1]]}, {"value": "Blue"}]);
-    assert_eq!(append(broker, run, json!({"at": 3, "output": output})).await, "ok");
+    assert_eq!(
+        append(broker, run, json!({"at": 3, "output": output})).await,
+        "ok"
+    );
     let run = &wait_and_wake(broker, run, "a").await;
     let output = json!([{"value": "Answer:"}, {"repeat": [[5, 6]]}, {"value": "."}]);
     append(broker, run, json!({"at": 6, "output": output})).await;
     let both = json!({"receipt": run["receipt"], "at": 9, "output": [{"reset": true, "value": 1}]});
-    call(broker, "POST /q/append", json!({"receipts": [both]})).await.expect(400);
+    call(broker, "POST /q/append", json!({"receipts": [both]}))
+        .await
+        .expect(400);
     ack(broker, "q", run, Value::Null).await;
-    assert_eq!(told(broker, run).await, "start1 Answer: The sky start1 (Answer:) Blue resume . succeeded");
+    assert_eq!(
+        told(broker, run).await,
+        "start1 Answer: The sky start1 (Answer:) Blue resume . succeeded"
+    );
 }
