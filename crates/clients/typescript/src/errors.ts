@@ -168,16 +168,25 @@ export class Suspended extends Sleep {
   readonly waits: readonly NewWait[];
 
   /** @internal */
-  constructor(waits: readonly NewWait[]) {
-    super(0);
+  constructor(waits: readonly NewWait[], delayMs: number) {
+    super(delayMs);
     this.waits = waits;
-    Object.assign(this, { name: 'Suspended', message: `the job waits for ${JSON.stringify(waits[0]?.key)}` });
+    const what = waits[0] ? JSON.stringify(waits[0].key) : 'room for its children';
+    Object.assign(this, { name: 'Suspended', message: `the job waits for ${what}` });
   }
 }
 
 /** Thrown by a handler: dead-letter the message now, with this reason. */
 export class DeadLetter extends Error {
   override readonly name = 'DeadLetter';
+}
+
+/**
+ * The broker lacks memory or disk, or a quota is used up.
+ * @internal
+ */
+export function lacksRoom(error: unknown): boolean {
+  return error instanceof LanewayError && ['storage_full', 'limit_reached'].includes(error.code);
 }
 
 /** The status that a code has as the error of a whole request. The result of one message has no status. */

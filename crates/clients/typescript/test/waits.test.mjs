@@ -319,3 +319,19 @@ test('a hung call delays a suspension for five minutes', async (t) => {
     assert.deepEqual(ended, expected);
   }
 });
+
+test('a parent whose children find no room sleeps, and leaves its handler to the jobs that free some', async (t) => {
+  let isFull = true;
+  const full = { status: 429, body: { error: { code: 'limit_reached', message: 'the node is full' } } };
+  const proxy = await startProxy(t, ({ path }) => (path.endsWith('/children') && isFull ? full : undefined));
+  const queue = newQueue(connect(t, { urls: proxy.url }));
+  const leaf = queue.job('leaf', () => ((isFull = false), 'leaf'));
+  const parent = queue.job('parent', (_, job) => job.child('one', leaf.call()).catch(() => 'caught'), {
+    maxAttempts: 1,
+  });
+  serve(t, queue, 'broker', { concurrency: 1 });
+  const handle = await parent.send();
+  await until(() => proxy.requests.some(({ path }) => path.endsWith('/children')));
+  await leaf.send();
+  assert.equal(await handle.result({ timeoutMs: 60_000 }), 'leaf');
+});

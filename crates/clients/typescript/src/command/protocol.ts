@@ -52,7 +52,7 @@ export function encodeThrown(error: unknown): Thrown {
       pause: error.pause,
       details: detailsOf(error.cause),
     };
-  if (error instanceof Suspended) return { ...fields, kind: 'Sleep', waits: error.waits };
+  if (error instanceof Suspended) return { ...fields, kind: 'Sleep', delayMs: error.delayMs, waits: error.waits };
   if (error instanceof Sleep) return { ...fields, kind: 'Sleep', delayMs: error.delayMs };
   if (error instanceof Postpone) return { ...fields, kind: 'Postpone', delayMs: error.delayMs };
   if (isUnknownJob(error)) return { ...fields, kind: 'UnknownJob' };
@@ -60,7 +60,7 @@ export function encodeThrown(error: unknown): Thrown {
 }
 
 export function decodeThrown({ kind, text, delayMs, pause, waits, details }: Thrown): Error {
-  if (kind === 'Sleep') return waits ? new Suspended(waits) : new Sleep(delayMs);
+  if (kind === 'Sleep') return waits ? new Suspended(waits, delayMs) : new Sleep(delayMs);
   if (kind === 'Postpone') return new Postpone(delayMs);
   if (kind === 'RetryAfter')
     return new RetryAfter(delayMs, text, {

@@ -1,7 +1,7 @@
 /** The memos, output, waits and children of one run of a job, on their way to and from the broker. */
 
 import { nextTurn, sleep } from '../clock.js';
-import { DeadLetter, LanewayError, Postpone, errorOf, textOf } from '../errors.js';
+import { DeadLetter, LanewayError, Postpone, errorOf, lacksRoom, textOf } from '../errors.js';
 import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
 import { isTooLarge, sendSplitting } from '../split.js';
@@ -118,7 +118,7 @@ export class RunStore implements Store {
       calls.map((call) => [undefined, call]),
       async (jobs, at) => {
         const request = { parameter: queue, body: `${head},"at":${at},"jobs":${jobs}}` };
-        return (await this.#retry(() => this.#transport.request('POST /v1/queues/{id}/children', request))).jobs;
+        return (await this.#retry(() => this.#transport.request('POST /v1/queues/{id}/children', request), false)).jobs;
       },
     );
     return undefined;
@@ -229,7 +229,7 @@ export class RunStore implements Store {
   }
 
   /** Even a job that was told to stop makes one attempt, which may save a call. */
-  async #retry<T>(request: () => Promise<T>): Promise<T> {
+  async #retry<T>(request: () => Promise<T>, waitsForRoom = true): Promise<T> {
     for (let failures = 0, hasWarned = false; ; failures++) {
       try {
         return await request();
@@ -237,10 +237,11 @@ export class RunStore implements Store {
         if (isLeaseLost(error)) throw this.fail(error);
         if (!(error instanceof LanewayError) || !error.retryable) throw error;
         this.#delivery.throwIfCancelled();
-        if (!hasWarned && (hasWarned = ['storage_full', 'limit_reached'].includes(error.code)))
+        if (!hasWarned && (hasWarned = lacksRoom(error)))
           this.#transport.warn(
             `job ${this.#delivery.job?.id} waits for room for its memos, output or children: ${error.message}`,
           );
+        if (!waitsForRoom && lacksRoom(error)) throw error;
         await sleep(backoffMs(failures));
       }
     }

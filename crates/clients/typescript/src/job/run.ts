@@ -60,6 +60,8 @@ export class Run {
   #suspension: Promise<never> | undefined;
   #raise: ((suspended: Suspended) => void) | undefined;
   #suspended: Suspended | undefined;
+  /** With 0, only the outcome of a wait ends the sleep. */
+  #delayMs = 0;
   #fatal: DeadLetter | undefined;
   #unwindTimer: NodeJS.Timeout | undefined;
   #ending: Promise<void> | undefined;
@@ -118,6 +120,12 @@ export class Run {
     this.#suspension = new Promise((_, reject) => (this.#raise = reject));
     void this.#suspendWhenQuiet();
     return this.#suspension;
+  }
+
+  /** Suspends the run for a time, after which it makes the call again. */
+  retryLater(call: Call, delayMs: number): Promise<never> {
+    this.#delayMs = delayMs;
+    return this.suspend(call);
   }
 
   /** Makes the job a dead letter, whatever its handler does with the error. */
@@ -192,7 +200,7 @@ export class Run {
   #suspendNow(): Suspended {
     // It can reach promises that the handler has not awaited yet.
     watchRejections();
-    this.#suspended ??= new Suspended([...this.#waits.values()]);
+    this.#suspended ??= new Suspended([...this.#waits.values()], this.#delayMs);
     this.#raise?.(this.#suspended);
     return this.#suspended;
   }

@@ -1,6 +1,6 @@
 /** What `job.waitFor`, `job.sleep` and `job.children` do. */
 
-import { type JobError, LanewayError, WaitTimeout, checkInteger, checkOptions, invalid } from '../errors.js';
+import { type JobError, LanewayError, WaitTimeout, checkInteger, checkOptions, invalid, lacksRoom } from '../errors.js';
 import type { NewWait } from '../wire.js';
 import { type JobCall, checkCall } from './call.js';
 import { failureOf } from './handles.js';
@@ -8,6 +8,7 @@ import type { Run } from './run.js';
 
 /** The broker's limit. */
 const TIMEOUT_MS_MAX = 366 * 86_400_000;
+const NO_ROOM_DELAY_MS = 5_000;
 
 export interface WaitForOptions<D = never> {
   /** It counts from the first run that reached the wait, up to 366 days and rounded up to seconds. The default is no limit. */
@@ -72,6 +73,8 @@ function decide<T>(run: Run, wait: NewWait, read: () => Promise<T | undefined>):
     try {
       return (await read()) ?? (await run.suspend(call, wait));
     } catch (error) {
+      // The children that would free some room may need this job's handler.
+      if (lacksRoom(error)) return await run.retryLater(call, NO_ROOM_DELAY_MS);
       // Another attempt would be refused too, as in a FIFO queue.
       if (!(error instanceof LanewayError) || !['invalid_request', 'payload_too_large'].includes(error.code))
         throw error;
