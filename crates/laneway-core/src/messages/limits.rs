@@ -65,8 +65,8 @@ impl Rate {
         (debt_us + self.cost_us(cost.min(self.size()))).saturating_sub(self.capacity_us())
     }
 
-    /// Whether a job may start after `spent` more tokens were taken. One that costs more than the bucket holds
-    /// starts when that is full, and overdraws it.
+    /// Whether a job may start after `spent` more tokens were taken. One that costs more than the bucket
+    /// holds starts when that is full, and overdraws it.
     pub fn covers(self, debt_us: u64, spent: u32, cost: u32) -> bool {
         self.available(debt_us).saturating_sub(spent) >= cost.min(self.size())
     }
@@ -81,7 +81,8 @@ impl Rate {
         self.debt_us_max() + self.cost_us(self.count - self.size())
     }
 
-    /// The debt after taking further tokens, or after a refund. No charge stops deliveries for more than a day.
+    /// The debt after taking further tokens, or after a refund. No charge stops deliveries for more than a
+    /// day.
     pub fn correct(self, debt_us: u64, tokens: i64) -> u64 {
         let amount_us = self.cost_us(u32::try_from(tokens.unsigned_abs()).unwrap_or(u32::MAX));
         if tokens < 0 {

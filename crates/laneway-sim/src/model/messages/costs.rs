@@ -1,4 +1,5 @@
-//! Rates count costs. A bucket that does not cover a job saves up for it, and a charge corrects a key's bucket.
+//! Rates count costs. A bucket that does not cover a job saves up for it, and a charge corrects a key's
+//! bucket.
 
 use laneway_core::ids::{QueueId, Slot};
 use laneway_core::messages::DeliveryState::Visible;

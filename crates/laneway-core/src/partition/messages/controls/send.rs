@@ -154,7 +154,8 @@ impl Engine<'_> {
             if item.unique == Some(OnDuplicate::Ignore) {
                 return sent(position.offset, last.sent, true);
             }
-            // After its longest wait a message keeps its place, or a backlog would still postpone it for ever.
+            // After its longest wait a message keeps its place, or a backlog would still postpone it for
+            // ever.
             let is_overdue =
                 !last.follows && item.latest_due(last.sent).is_some_and(|due| due <= self.now.wall);
             is_replacement = !is_overdue && self.tables.idle_message(queue, position).is_ok();

@@ -483,7 +483,8 @@ async fn ten_thousand_tokens_a_minute_hold_across_three_nodes_and_failovers() {
         for (at, (from, ..)) in starts.iter().enumerate() {
             let mut before = 0;
             for (_, to, tokens) in &starts[at..] {
-                // A job starts only once all before it are paid for. A rate without a burst saves up half a second.
+                // A job starts only once all before it are paid for. A rate without a burst saves up half a
+                // second.
                 assert!(
                     f64::from(before) <= allowed(*to - *from + Duration::from_millis(500)),
                     "{before} tokens in {:?} under {limits}",

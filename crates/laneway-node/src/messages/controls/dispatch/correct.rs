@@ -14,8 +14,8 @@ use crate::messages::{Error, ErrorCode, Messages, Queue};
 use crate::routing::{AtLeader, RetryDeadline};
 
 impl Messages {
-    /// Takes further tokens from the queue's rate, or gives some back. Only tokens that are taken are durable,
-    /// and a failover may take them twice.
+    /// Takes further tokens from the queue's rate, or gives some back. Only tokens that are taken are
+    /// durable, and a failover may take them twice.
     pub(in crate::messages) async fn correct_rate(&self, queue: &Queue, tokens: i64) -> Result<(), Error> {
         if tokens == 0 {
             return Ok(());

@@ -1,5 +1,5 @@
-//! The workload of costs. Cheap and costly jobs share the rates of a queue and a tenant, and their outcomes have
-//! charges and pauses. Every job must succeed, and show the charge of its last run.
+//! The workload of costs. Cheap and costly jobs share the rates of a queue and a tenant, and their outcomes
+//! have charges and pauses. Every job must succeed, and show the charge of its last run.
 
 use std::future::pending;
 
