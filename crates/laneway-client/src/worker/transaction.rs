@@ -281,10 +281,8 @@ impl<'a> Transaction<'a> {
         if let Some(store) = Store::existing(self.message)
             && Box::pin(store.flush()).await.is_err()
         {
-            return Err(LanewayError::new(
-                "ack_rejected",
-                "the job's output could not be stored",
-            ));
+            let text = "the job's output could not be stored";
+            return Err(LanewayError::new("ack_rejected", text));
         }
         let request = &Request {
             operations: std::iter::once(ack)

@@ -14,6 +14,9 @@ use super::{
 /// Bodies and attributes of one send or receive.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 
+/// How far ahead a message can be due.
+pub(super) const DUE_SECONDS_MAX: u32 = 366 * 86_400;
+
 const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=VISIBILITY_SECONDS_MAX;
 const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
 pub(crate) const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;

@@ -25,7 +25,8 @@ pub struct JobEvent {
     /// As `Last-Event-ID` or `after`, it continues the stream behind this event.
     pub id: String,
     pub kind: JobEventKind,
-    /// Of `start`, `resume` and `log`: the attempt, counted from 1. A run after a sleep has the same number again.
+    /// Of `start`, `resume` and `log`: the attempt, counted from 1. A run after a sleep has the same
+    /// number again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<u32>,
     /// Of `start`, `resume` and `log`, RFC 3339. Of `wait`: when the job is ready at the latest.

@@ -11,7 +11,10 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 123] = [
+const FILES: [&str; 126] = [
+    "children-1.bin",
+    "costs-1.bin",
+    "waits-1.bin",
     "backlog-compressed-1.bin",
     "compressed-block-1.bin",
     "drop-key-packs-entry-1.bin",

@@ -12,9 +12,6 @@ use crate::messages::leader::Apply;
 use crate::messages::outgoing::{Controls, Outgoing};
 use crate::messages::{Error, Messages, NewMessage, Queue, QueuePatch, WallTime, records as jobs, validate};
 
-/// How far ahead a message can be due.
-pub(in crate::messages) const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
-
 impl Messages {
     /// Whether a send would accept the message.
     pub fn check_outgoing(&self, queue: &Queue, outgoing: &Outgoing) -> Result<(), Error> {
@@ -28,7 +25,7 @@ impl Messages {
         let ttl_seconds = controls
             .ttl_ms
             .map(|ms| u32::try_from(ms.div_ceil(1000)).unwrap_or(u32::MAX));
-        validate::range("ttl", ttl_seconds, 1..=DELAY_SECONDS_MAX)?;
+        validate::range("ttl", ttl_seconds, 1..=validate::DUE_SECONDS_MAX)?;
         validate::range("keep", outgoing.keep_seconds, validate::KEEP_SECONDS)?;
         jobs::request::check(outgoing)?;
         if let Some(cost) = outgoing.job.cost {
@@ -74,7 +71,7 @@ impl Messages {
     }
 
     fn check_longest_wait(&self, controls: &Controls, seconds: u32) -> Result<(), Error> {
-        validate::range("maxWait", seconds, 1..=DELAY_SECONDS_MAX)?;
+        validate::range("maxWait", seconds, 1..=validate::DUE_SECONDS_MAX)?;
         if !controls.unique.as_ref().is_some_and(|unique| unique.replaces) {
             return Err(Error::invalid(
                 "maxWait needs a uniqueKey, and onDuplicate \"replace\"",
@@ -105,8 +102,8 @@ impl Messages {
 
     pub(in crate::messages) fn check_due(&self, due: Due) -> Result<(), Error> {
         match due {
-            Due::AfterSeconds(seconds) => validate::range("delay", seconds, 0..=DELAY_SECONDS_MAX),
-            Due::At(time) if time > self.now().plus_seconds(DELAY_SECONDS_MAX.into()) => {
+            Due::AfterSeconds(seconds) => validate::range("delay", seconds, 0..=validate::DUE_SECONDS_MAX),
+            Due::At(time) if time > self.now().plus_seconds(validate::DUE_SECONDS_MAX.into()) => {
                 Err(Error::invalid("deliverAt must be at most 366 days ahead"))
             }
             Due::At(_) => Ok(()),

@@ -15,14 +15,13 @@ use super::settling::Extras;
 use crate::api::RequestError;
 use crate::budget;
 use crate::messages::by_partition::{Part, PartReply, Results};
-use crate::messages::controls::request::DELAY_SECONDS_MAX;
 use crate::messages::leader::Leader;
 use crate::messages::payloads::{MOVE_BYTES_MAX, requeue};
 use crate::messages::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleError, validate};
 use crate::routing::features::feature_level;
 use crate::routing::{AtLeader, RetryDeadline, Route};
 
-pub const SLEEP_SECONDS_MAX: u32 = DELAY_SECONDS_MAX;
+pub const SLEEP_SECONDS_MAX: u32 = validate::DUE_SECONDS_MAX;
 
 #[derive(Clone, Debug)]
 pub struct JobSleep {
