@@ -270,7 +270,11 @@ async fn an_older_cluster_gets_no_reset_charge_or_pause() {
     let handle = job.send(&()).await.unwrap();
     let worker = queue.worker().job(&job, |job, ()| async move {
         job.charge(7);
-        let broken = async { job.emit("a").await.and(Err::<(), _>("the stream broke".into())) };
+        let broken = async {
+            job.emit("a")
+                .await
+                .and_then(|()| Err::<(), _>("the stream broke".into()))
+        };
         assert!(job.memo("answer", broken).await.is_err());
         match job.message().attempt() {
             1 => Err(Failure::PauseAndRetry(Duration::ZERO)),

@@ -391,7 +391,7 @@ impl Generator {
             seen.extend((record.start.returns > 0).then(|| "job given back".to_owned()));
             seen.extend(super::sleep::cases(&record, tables.job_record(*id).is_none()));
             seen.extend(super::waits::cases(
-                &tables.stored_job(*id).unwrap(),
+                &tables.stored_job(*id).expect("it is listed"),
                 tables.job_record(*id).is_none(),
             ));
             seen.extend(super::children::cases(&record, tables.job_record(*id).is_none()));

@@ -320,7 +320,7 @@ impl Ledger {
                 rate.debt_us_max()
             };
             self.assumed_busy_until
-                .get_or_insert(now + Duration::from_micros(emptied_us));
+                .get_or_insert_with(|| now + Duration::from_micros(emptied_us));
         }
     }
 
