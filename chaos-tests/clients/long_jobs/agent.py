@@ -77,7 +77,8 @@ def research(job: laneway.Job, question: str) -> str:
         while Path("hold-children").exists():
             time.sleep(0.02)
     job.wait_for("publish")
-    return job.memo("answer", summarize, job, pages)
+    answer: str = job.memo("answer", summarize, job, pages)
+    return answer
 
 
 async def relay(request: web.Request) -> web.StreamResponse:

@@ -186,7 +186,7 @@ class Deployment:
     def leader(self) -> Program:
         [leader] = self._admin.call(api.get_v1_routing())["leaders"]
         assert leader
-        return self._nodes[leader - 1]
+        return self._nodes[int(leader) - 1]
 
     def reach_wait(self, id: str, key: str) -> None:
         job = self.client.job(id)

@@ -35,7 +35,7 @@ for (const mode of ['broker', 'inline']) {
     const events = await all(handle.follow());
     assert.deepEqual(events.at(-1).result, { answers: ['yes', 2n ** 60n], attempt: 1, early: null });
     assert.deepEqual([textOf(events), events.filter(({ kind }) => kind === 'output').length], ['plan?pay?', 4]);
-    await assert.rejects(handle.wake(1, { name: 'late' }), { code: 'job_ended' });
+    assert.equal(await handle.wake(1, { name: 'late' }), false);
   });
 
   test(`${mode}: a wait times out with its default or an error, and refuses a late value`, async (t) => {

@@ -92,11 +92,11 @@ export class JobHandle<R = unknown> {
 
   /**
    * Gives up to 64 KiB of JSON to the job's `waitFor` with this name, also before the job reaches it. Returns false if
-   * that changed nothing, because the name has a value or its wait has timed out.
+   * that changed nothing, because the name has a value, its wait has timed out, or the job has ended.
    */
   wake(value: unknown, options: { name: string }): Promise<boolean>;
   /**
-   * Ends the job's `Sleep`, or else its next one, and gives it up to 4 KiB of JSON as `job.wakeValue`. Either form throws
+   * Ends the job's `Sleep`, or else its next one, and gives it up to 4 KiB of JSON as `job.wakeValue`. This form throws
    * an error with the code `job_ended` if the job has ended.
    */
   wake(value?: unknown): Promise<void>;
@@ -108,7 +108,8 @@ export class JobHandle<R = unknown> {
     try {
       await this.#transport.call('POST /v1/jobs/{id}/wake', { parameter: this.id, body, headers });
     } catch (error) {
-      if (error instanceof LanewayError && ['already_woken', 'wait_timed_out'].includes(error.code)) return false;
+      const tooLate = ['already_woken', 'wait_timed_out', 'job_ended'];
+      if (options && error instanceof LanewayError && tooLate.includes(error.code)) return false;
       throw error;
     }
     if (testMode.standIn) await testMode.standIn.resume(this.id);
