@@ -163,6 +163,17 @@ class ChangedResponse(TypedDict):
     safeTimeDegraded: bool
 
 
+class ChildResultsRequest(TypedDict):
+    cursor: NotRequired[str | None]
+    receipt: str
+
+
+class ChildWait(TypedDict):
+    count: int
+    ended: int
+    key: str
+
+
 class ClusterChangeRequest(TypedDict):
     change: str
     node: int
@@ -528,11 +539,12 @@ class JobAttempt(TypedDict):
     endedAt: NotRequired[str | None]
     error: NotRequired[str | None]
     outcome: AttemptOutcome
+    slept: NotRequired[bool]
     startedAt: str
     worker: NotRequired[str | None]
 
 
-JobEventKind: TypeAlias = Literal["start", "output", "progress", "log", "end"]
+JobEventKind: TypeAlias = Literal["start", "output", "progress", "log", "end", "wait", "resume"]
 
 
 JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted"]
@@ -554,6 +566,12 @@ class JobMemo(TypedDict):
 class JobMemoPage(TypedDict):
     memos: list[JobMemo]
     nextCursor: NotRequired[str | None]
+
+
+class JobParent(TypedDict):
+    id: str
+    index: int
+    key: str
 
 
 JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
@@ -851,11 +869,6 @@ class Memo(TypedDict):
     value: NotRequired[Any]
 
 
-class MemoPage(TypedDict):
-    memos: list[Memo]
-    nextCursor: NotRequired[str | None]
-
-
 class MemoryMetrics(TypedDict):
     rss: int
 
@@ -863,6 +876,7 @@ class MemoryMetrics(TypedDict):
 class MemosRequest(TypedDict):
     cursor: NotRequired[str | None]
     receipt: str
+    waits: NotRequired[bool]
 
 
 class Message(TypedDict):
@@ -988,6 +1002,7 @@ RepeatItem: TypeAlias = int
 
 class OutputEntry(TypedDict):
     repeat: NotRequired[list[list[RepeatItem]]]
+    reset: NotRequired[bool]
     value: NotRequired[Any]
 
 
@@ -1011,8 +1026,12 @@ class PartitionLoad(TypedDict):
     partition: str
 
 
+PauseReason: TypeAlias = Literal["retry"]
+
+
 class PausedGroup(TypedDict):
     groupId: str
+    pauseReason: NotRequired[PauseReason | None]
     pausedUntil: NotRequired[str | None]
     queue: str
 
@@ -1470,6 +1489,7 @@ class ScheduleMessage(TypedDict):
     attributes: NotRequired[dict[str, str]]
     backoff: NotRequired[RetryPolicy | None]
     body: str
+    cost: NotRequired[int | None]
     groupId: NotRequired[str | None]
     keep: NotRequired[int | None]
     maxAttempts: NotRequired[int | None]
@@ -1530,6 +1550,7 @@ class SendJobRequest(TypedDict):
     arguments: NotRequired[Any]
     attributes: NotRequired[dict[str, str]]
     backoff: NotRequired[RetryPolicy | None]
+    cost: NotRequired[int | None]
     dedupId: NotRequired[str | None]
     delay: NotRequired[int | None]
     deliverAt: NotRequired[str | None]
@@ -1537,6 +1558,7 @@ class SendJobRequest(TypedDict):
     jobId: NotRequired[str | None]
     keep: NotRequired[int | None]
     maxAttempts: NotRequired[int | None]
+    maxWait: NotRequired[int | None]
     name: str
     onDuplicate: NotRequired[OnDuplicate | None]
     priority: NotRequired[int | None]
@@ -1549,6 +1571,7 @@ class SendMessage(TypedDict):
     attributes: NotRequired[dict[str, str]]
     backoff: NotRequired[RetryPolicy | None]
     body: str
+    cost: NotRequired[int | None]
     dedupId: NotRequired[str | None]
     delay: NotRequired[int | None]
     deliverAt: NotRequired[str | None]
@@ -1556,6 +1579,7 @@ class SendMessage(TypedDict):
     jobId: NotRequired[str | None]
     keep: NotRequired[int | None]
     maxAttempts: NotRequired[int | None]
+    maxWait: NotRequired[int | None]
     onDuplicate: NotRequired[OnDuplicate | None]
     priority: NotRequired[int | None]
     ttl: NotRequired[int | None]
@@ -2128,6 +2152,16 @@ class UnattendedBacklog(TypedDict):
     consumerGroup: NotRequired[str | None]
 
 
+WaitKind: TypeAlias = Literal["wake", "sleep", "children"]
+
+
+class WaitOutcome(TypedDict):
+    key: str
+    kind: WaitKind
+    timedOut: NotRequired[bool]
+    value: NotRequired[Any]
+
+
 WaitingFor: TypeAlias = Literal[
     "time",
     "retry",
@@ -2143,6 +2177,7 @@ WaitingFor: TypeAlias = Literal[
 
 
 class WakeRequest(TypedDict):
+    name: NotRequired[str | None]
     signal: NotRequired[Any]
 
 
@@ -2174,6 +2209,7 @@ class WorkerHints(TypedDict):
     mayPrefetchJobs: NotRequired[bool]
     needsBackoff: bool
     onePerGroup: NotRequired[bool]
+    takesCosts: NotRequired[bool]
     takesReasons: NotRequired[bool]
     unorderedGroups: NotRequired[bool]
 
@@ -2201,12 +2237,15 @@ class WorkflowJob(TypedDict):
     attributes: NotRequired[dict[str, str]]
     backoff: NotRequired[RetryPolicy | None]
     body: str
+    cost: NotRequired[int | None]
     delay: NotRequired[int | None]
     groupId: NotRequired[str | None]
+    keep: NotRequired[int | None]
     key: NotRequired[str | None]
     maxAttempts: NotRequired[int | None]
     priority: NotRequired[int | None]
     queue: str
+    ttl: NotRequired[int | None]
 
 
 WorkflowReason: TypeAlias = Literal["timeout"]
@@ -2491,6 +2530,7 @@ class HeadResult(TypedDict):
 
 
 class JobAck(TypedDict):
+    charge: NotRequired[int | None]
     log: NotRequired[DeliveryLog | None]
     receipt: str
     result: NotRequired[Any]
@@ -2512,20 +2552,6 @@ class JobCounts(TypedDict):
     priorities: list[PriorityCounts]
     scheduled: int
     throttledBy: list[WaitingFor]
-
-
-class JobEvent(TypedDict):
-    at: NotRequired[str | None]
-    attempt: NotRequired[int | None]
-    error: NotRequired[str | None]
-    id: str
-    kind: JobEventKind
-    reason: NotRequired[JobFailure | None]
-    repeated: NotRequired[bool]
-    result: NotRequired[Any]
-    state: NotRequired[JobState | None]
-    text: NotRequired[str | None]
-    value: NotRequired[Any]
 
 
 class JobLog(TypedDict):
@@ -2554,12 +2580,6 @@ class JobNames(TypedDict):
     names: list[JobNameStats]
     observedSeconds: NotRequired[int | None]
     windowSeconds: int
-
-
-class JobSleep(TypedDict):
-    delay: int
-    log: NotRequired[DeliveryLog | None]
-    receipt: str
 
 
 class KeyLimits(TypedDict):
@@ -2634,6 +2654,12 @@ class LaneRow(TypedDict):
     newestMessage: NotRequired[str | None]
     oldestMessage: NotRequired[str | None]
     stats: LaneStats
+
+
+class MemoPage(TypedDict):
+    memos: list[Memo]
+    nextCursor: NotRequired[str | None]
+    outcomes: NotRequired[list[WaitOutcome]]
 
 
 class MessageDetail(TypedDict):
@@ -2719,10 +2745,12 @@ class MetricsReport(TypedDict):
 
 
 class Nack(TypedDict):
+    charge: NotRequired[int | None]
     delay: NotRequired[int | None]
     error: NotRequired[str | None]
     errorClass: NotRequired[str | None]
     log: NotRequired[DeliveryLog | None]
+    pause: NotRequired[bool]
     reason: NotRequired[NackReason | None]
     receipt: str
     stack: NotRequired[str | None]
@@ -2735,6 +2763,18 @@ class NackRequest(TypedDict):
 class NamespaceList(TypedDict):
     missingPartitions: NotRequired[list[str]]
     namespaces: list[NamespaceRow]
+
+
+class NewWait(TypedDict):
+    key: str
+    kind: NotRequired[WaitKind]
+    timeout: NotRequired[int | None]
+
+
+class OpenWait(TypedDict):
+    key: str
+    kind: WaitKind
+    timeoutAt: NotRequired[str | None]
 
 
 class Overview(TypedDict):
@@ -2817,6 +2857,7 @@ class QueueGroup(TypedDict):
     inFlight: int
     limit: NotRequired[KeyLimits | None]
     oldestAgeMs: int
+    pauseReason: NotRequired[PauseReason | None]
     paused: bool
     pausedUntil: NotRequired[str | None]
     waiting: int
@@ -2977,6 +3018,7 @@ class RedrivePage(TypedDict):
 
 
 class Rejection(TypedDict):
+    charge: NotRequired[int | None]
     error: NotRequired[str | None]
     errorClass: NotRequired[str | None]
     log: NotRequired[DeliveryLog | None]
@@ -2985,9 +3027,11 @@ class Rejection(TypedDict):
 
 
 class Release(TypedDict):
+    charge: NotRequired[int | None]
     delay: NotRequired[int | None]
     interrupted: NotRequired[bool]
     log: NotRequired[DeliveryLog | None]
+    pause: NotRequired[bool]
     receipt: str
 
 
@@ -3039,6 +3083,14 @@ class SecurityResponse(TypedDict):
     warnings: list[SecurityWarning]
 
 
+class SendChildrenRequest(TypedDict):
+    at: NotRequired[int]
+    count: int
+    jobs: list[WorkflowJob]
+    key: str
+    receipt: str
+
+
 class SendResponse(TypedDict):
     keyPrefix: NotRequired[str | None]
     messages: list[SendResult]
@@ -3046,10 +3098,6 @@ class SendResponse(TypedDict):
 
 class SettleResponse(TypedDict):
     results: list[SettleResult]
-
-
-class SleepRequest(TypedDict):
-    receipts: list[JobSleep]
 
 
 class StatusFigures(TypedDict):
@@ -3361,6 +3409,7 @@ class FoundMessage(TypedDict):
 class GroupSettings(TypedDict):
     groupId: str
     limit: NotRequired[KeyLimits | None]
+    pauseReason: NotRequired[PauseReason | None]
     paused: bool
     pausedUntil: NotRequired[str | None]
 
@@ -3382,6 +3431,9 @@ class Job(TypedDict):
     arguments: NotRequired[str | None]
     argumentsTruncated: NotRequired[bool]
     attempts: int
+    charged: NotRequired[int | None]
+    children: NotRequired[int | None]
+    cost: NotRequired[int | None]
     dueAt: NotRequired[str | None]
     duration: NotRequired[float | None]
     endedAt: NotRequired[str | None]
@@ -3395,9 +3447,11 @@ class Job(TypedDict):
     maxAttempts: NotRequired[int | None]
     messageId: str
     name: NotRequired[str | None]
+    parent: NotRequired[JobParent | None]
     progress: NotRequired[Any]
     queue: str
     reason: NotRequired[JobFailure | None]
+    replayedAt: NotRequired[str | None]
     result: NotRequired[Any]
     sentAt: str
     sleeping: NotRequired[bool]
@@ -3406,8 +3460,24 @@ class Job(TypedDict):
     step: NotRequired[str | None]
     timeline: NotRequired[list[JobAttempt]]
     waitingFor: NotRequired[JobWait | None]
+    waits: NotRequired[list[OpenWait]]
     worker: NotRequired[str | None]
     workflow: NotRequired[str | None]
+
+
+class JobEvent(TypedDict):
+    at: NotRequired[str | None]
+    attempt: NotRequired[int | None]
+    error: NotRequired[str | None]
+    id: str
+    kind: JobEventKind
+    reason: NotRequired[JobFailure | None]
+    repeated: NotRequired[bool]
+    result: NotRequired[Any]
+    state: NotRequired[JobState | None]
+    text: NotRequired[str | None]
+    value: NotRequired[Any]
+    waits: NotRequired[list[OpenWait]]
 
 
 class JobPage(TypedDict):
@@ -3416,6 +3486,14 @@ class JobPage(TypedDict):
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
     unsearched: NotRequired[int | None]
+
+
+class JobSleep(TypedDict):
+    charge: NotRequired[int | None]
+    delay: NotRequired[int]
+    log: NotRequired[DeliveryLog | None]
+    receipt: str
+    waits: NotRequired[list[NewWait]]
 
 
 class LanePage(TypedDict):
@@ -3458,7 +3536,9 @@ class Queue(TypedDict):
     missingPartitions: NotRequired[list[str]]
     name: str
     onExhausted: NotRequired[OnExhausted | None]
+    pauseReason: NotRequired[PauseReason | None]
     paused: bool
+    pausedUntil: NotRequired[str | None]
     redrive: NotRequired[RedrivePolicy | None]
     retention: int
     retry: NotRequired[RetryPolicy | None]
@@ -3496,3 +3576,26 @@ class SendJobResponse(TypedDict):
     duplicate: bool
     id: str
     job: NotRequired[Job | None]
+
+
+class SleepRequest(TypedDict):
+    receipts: list[JobSleep]
+
+
+class ChildPage(TypedDict):
+    jobs: list[Job]
+    nextCursor: NotRequired[str | None]
+    waits: list[ChildWait]
+
+
+class ChildResult(TypedDict):
+    count: int
+    index: int
+    job: Job
+    key: str
+
+
+class ChildResultPage(TypedDict):
+    children: list[ChildResult]
+    nextCursor: NotRequired[str | None]
+    pending: list[str]

@@ -1289,6 +1289,13 @@ def post_v1_jobs_id_cancel(id: str) -> Request[Job]:
     return Request("POST", "/v1/jobs/{id}/cancel", [id], {})
 
 
+def get_v1_jobs_id_children(
+    id: str, *, limit: int | None = None, cursor: str | None = None
+) -> Request[ChildPage]:
+    """List a job's children without their values, up to 100 in a page"""
+    return Request("GET", "/v1/jobs/{id}/children", [id], {"limit": limit, "cursor": cursor})
+
+
 def delete_v1_jobs_id_memos(id: str) -> Request[None]:
     """Delete the memos of a job that has ended, so that a replay makes their calls again"""
     return Request("DELETE", "/v1/jobs/{id}/memos", [id], {})
@@ -1721,6 +1728,16 @@ def post_v1_queues_id_ack(id: str, *, body: JobAckRequest) -> Request[SettleResp
 def post_v1_queues_id_append(id: str, *, body: AppendRequest) -> Request[SettleResponse]:
     """Store output and memos of running jobs"""
     return Request("POST", "/v1/queues/{id}/append", [id], {}, body)
+
+
+def post_v1_queues_id_child_results(id: str, *, body: ChildResultsRequest) -> Request[ChildResultPage]:
+    """Read the results of a running job's children"""
+    return Request("POST", "/v1/queues/{id}/child-results", [id], {}, body)
+
+
+def post_v1_queues_id_children(id: str, *, body: SendChildrenRequest) -> Request[AddJobsResponse]:
+    """Send children of a running job, each at most once; also needs the receive or send permission"""
+    return Request("POST", "/v1/queues/{id}/children", [id], {}, body)
 
 
 def post_v1_queues_id_dead_letter(id: str, *, body: DeadLetterRequest) -> Request[SettleResponse]:
