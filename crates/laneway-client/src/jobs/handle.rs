@@ -155,14 +155,17 @@ impl<R> JobHandle<R> {
     }
 
     /// Gives the job's [wait](crate::Job::wait_for) of this name a value of up to 64 KiB, also before the job
-    /// has reached it. Returns false if that changed nothing, because the wait has a value or has timed out.
+    /// has reached it. Returns false if that changed nothing, because the wait has a value or has timed out,
+    /// or the job has ended.
     pub async fn wake_named(
         &self,
         name: &str,
         value: &(impl Serialize + ?Sized),
     ) -> Result<bool, LanewayError> {
         match self.send_wake(Some(name), to_json(value)?).await {
-            Err(error) if matches!(error.code(), "already_woken" | "wait_timed_out") => Ok(false),
+            Err(error) if matches!(error.code(), "already_woken" | "wait_timed_out" | "job_ended") => {
+                Ok(false)
+            }
             result => result.map(|()| true),
         }
     }

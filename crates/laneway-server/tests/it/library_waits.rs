@@ -135,6 +135,7 @@ async fn neither_a_handler_nor_a_middleware_can_ignore_a_suspension() {
         assert_eq!(payments.load(SeqCst), 0);
         handle.wake_named("approval", &true).await.unwrap();
         assert!(handle.result().await.unwrap());
+        assert!(!handle.wake_named("approval", &false).await.unwrap());
     })
     .await;
     assert_eq!(payments.load(SeqCst), 1);
