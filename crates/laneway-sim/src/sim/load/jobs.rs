@@ -449,6 +449,7 @@ impl Client {
     /// run on.
     async fn set_schedule(&mut self, queue: Option<&str>) -> Checked {
         let definition = queue.map(|queue| Definition {
+            cost: None,
             times: Times::EverySeconds(1),
             time_zone: "UTC".to_owned(),
             queue: queue.to_owned(),
