@@ -16,12 +16,14 @@ impl Fixture<'_> {
         self.saved(&format!("{prefix}-{name}.id"))
     }
 
-    /// The output of a job that has ended, over all its runs.
+    /// The output that a follower keeps of a job that has ended.
     async fn output(&self, id: &str) -> Vec<String> {
         let stream = self.admin.page(&format!("/v1/jobs/{id}/events")).await;
         let events = stream.lines().filter_map(|line| line.strip_prefix("data: "));
         let mut events: Vec<Value> = events.map(|json| serde_json::from_str(json).unwrap()).collect();
         assert_eq!(events.last().expect(&stream)["kind"], "end", "{stream}");
+        let start = events.iter().rposition(|event| event["kind"] == "start");
+        events.drain(..start.expect(&stream));
         events.retain(|event| event["kind"] == "output");
         column(&events.into(), "value")
     }
@@ -60,7 +62,7 @@ impl Fixture<'_> {
         assert_eq!(appended["results"][0]["ok"], true, "{appended}");
         self.ack(&queue, &message).await;
         let output = self.output(&self.job_id(prefix, "running")).await;
-        assert_eq!(output, [OUTPUT, OUTPUT, "upgraded"]);
+        assert_eq!(output, [OUTPUT, "upgraded"]);
     }
 
     /// Runs the replayed jobs of a queue. Only the one whose record had expired has lost its memo.
