@@ -39,7 +39,7 @@ const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
 const FLUSH_MS = 10_000;
 const SHUTDOWN_TIMEOUT_MS = 25_000;
-/** After that default, the worker command waits this long for cancelled handlers, and exits within 30 s. */
+/** After that default, the worker command waits this long for cancelled handlers and acks, and exits within 30 s. */
 const ABANDON_MS = 4_500;
 /** The least time for the outcome of its last handler. */
 const ABANDON_FLUSH_MS = 1_000;
@@ -340,7 +340,9 @@ export class QueueWorker<R> implements Worker {
         this.#flushUntil = now + ABANDON_FLUSH_MS;
       }
     }
-    if (now >= this.#cancelledAt + FLUSH_MS && now >= this.#flushUntil) {
+    const mustExit =
+      command.isExiting && shutdownTimeoutMs === undefined && elapsedMs >= SHUTDOWN_TIMEOUT_MS + ABANDON_MS;
+    if ((mustExit || now >= this.#cancelledAt + FLUSH_MS) && now >= this.#flushUntil) {
       this.#warn('stopped with unsettled messages, which come again when their leases end');
       this.#finish?.();
     }

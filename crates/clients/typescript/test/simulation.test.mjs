@@ -234,6 +234,17 @@ test('a job with two attempts survives two deploys, which take less than 30 s', 
   assert(Math.max(...world.stopsMs) < 29_800);
 });
 
+test('the command stops within 30 s during an outage', async () => {
+  const setQuorum = (hasQuorum) => (world) => (world.broker.hasQuorum = hasQuorum);
+  const events = [
+    [19_000, EVENTS.stop],
+    [40_000, (world) => (setQuorum(false)(world), world.excuse('stop during a fault'))],
+    [60_000, setQuorum(true)],
+  ];
+  const { stopsMs } = await simulate({ jobs: [{ does: 'wait', ms: 42_000 }], events });
+  assert(stopsMs[0] < 29_800, `${stopsMs[0]} ms`);
+});
+
 test('a cancelled handler has 10 s to end after a chosen shutdown timeout, and 4.5 s after the default', async () => {
   for (const [shutdownTimeoutMs, ms] of [
     [2_000, 12_900],
