@@ -32,8 +32,15 @@ MESSAGE_PICKLE = (
     b"(Vboom\np34\ntp35\nRp36\nsV_failure\np37\ng36\nsb."
 )
 
+# Written by release 0.9.
+EVENT_PICKLE = (
+    b"ccopy_reg\n_reconstructor\np0\n(claneway._follow\nJobEvent\np1\nc__builtin__\nobject\np2\nNtp3\nRp4\n"
+    b"(lp5\nV1\np6\naVoutput\np7\naI7\naI00\naNaNaNaNaNaNaNab."
+)
+
 
 def test_values_that_an_earlier_release_pickled_are_whole():
+    assert pickle.loads(EVENT_PICKLE) == laneway.JobEvent("1", "output", 7)
     limits = Limits(Rate(5, 60), 2, KeyLimits(Rate(1)))
     assert pickle.loads(PICKLE) == [
         Sent("a", True),

@@ -15,6 +15,7 @@ from yarl import URL
 
 from . import _json
 from ._errors import LanewayError, UnavailableError
+from ._pickles import with_default_fields
 from ._transport import Response, Retries, Transport, error_of
 from ._transport.nodes import Node
 
@@ -23,6 +24,7 @@ _SILENCE_SECONDS_MAX = 15
 _KINDS = ("start", "resume", "output", "progress", "log", "wait", "end")
 
 
+@with_default_fields
 @dataclasses.dataclass(frozen=True, slots=True)
 class JobEvent:
     """What `follow` yields. A field that its `kind` lacks is `None`, and all values are JSON."""
