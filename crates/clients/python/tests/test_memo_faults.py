@@ -137,6 +137,8 @@ def test_a_call_that_outlasts_the_bound_is_cancelled(run, monkeypatch):
     ("value", "annotation"),
     [
         ({"id": "ch_1", "amount": 5}, dict[str, str]),
+        ({"name": "a", "card": "visa"}, Named),
+        ({7: [({"name": "a", "card": "visa"}, NOON)]}, dict[int, list[tuple[Named, datetime]]]),
         (None, Charge),
         (NOON, datetime),
         (Pair(1, 2), Pair),
@@ -164,7 +166,7 @@ def test_a_value_arrives_whole_in_every_run(run, value, annotation):
         ([LongReply(text="secret", tokens=1)], list[Reply]),
         (Reply(text="secret"), Any),
         ({"charge": SdkObject(id="secret")}, Any),
-        ({"name": "a", "card": "secret"}, Named),
+        ({"name": "a", "secret": NOON}, Named),
         (Picky.model_construct(), Picky),
         *((each, Any) for each in (NOON, Pair(1, 2), Color.RED, {1}, b"secret", {1: "secret"})),
         *((each, Any) for each in (Stream(), float("nan"))),
@@ -182,6 +184,15 @@ def test_a_value_that_would_change_fails_the_job_once(run, value, annotation):
     end = run(work)[-1]
     assert (end.state, calls) == ("failed", [1])
     assert "the memo 'charge'" in end.error and "plain JSON" in end.error and "secret" not in end.error
+
+
+def test_a_program_may_replace_a_jobs_log(run):
+    def work(job):
+        job.log = print
+        job.emit(job.memo("word", lambda: "sky"))
+
+    work(job := laneway.Job())
+    assert job.emitted == ["sky"] and text_of(run(work)) == "sky"
 
 
 def test_a_replay_after_the_cure_does_not_repeat_the_call(client, name):

@@ -31,7 +31,9 @@ def decode(function: Callable[..., object], value: object) -> Any:
     reason = ""
     for kind in _return_types(function):
         try:
-            return arguments._convert(value, kind)
+            converted = arguments._convert(value, kind)
+            _restore_keys(value, converted)
+            return converted
         except Exception as error:
             is_described = isinstance(error, Mismatch)
             reason = reason or (str(error) if is_described else f"A validator raised {type(error).__name__}")
@@ -50,6 +52,23 @@ def describe_loss(key: str, returned: object, decoded: object) -> str | None:
         change = f"comparing it raised {type(error).__name__}"
     cure = "annotate its function with the exact type, or return plain JSON"
     return change and f"the memo {key!r} would not arrive whole: {change}; {cure}"
+
+
+def _restore_keys(value: object, converted: object) -> None:
+    """A `TypedDict` often names only some keys of an API's response, and msgspec drops the others."""
+    if converted is value:
+        return
+    if isinstance(value, dict) and isinstance(converted, dict):
+        # The keys of a dict that has lost none may have got another type.
+        if len(converted) < len(value):
+            converted.update(value | converted)
+        elif converted.keys() != value.keys():
+            value = dict(zip(converted, value.values(), strict=True))
+        for key, each in value.items():
+            _restore_keys(each, converted[key])
+    elif isinstance(value, list) and isinstance(converted, (list, tuple)):
+        for pair in zip(value, converted, strict=False):
+            _restore_keys(*pair)
 
 
 def _return_types(function: Callable[..., object]) -> list[Any]:

@@ -43,7 +43,7 @@ _current: ContextVar[tuple[Run, Call] | None] = ContextVar("laneway_memo_call", 
 class Run:
     def __init__(self, store: RunStore | MemoryStore, job: BaseJob[Any]) -> None:
         # The job refers to its run, and a cycle would keep the memos in memory.
-        self.store, self._log = store, weakref.WeakMethod(job.log)
+        self.store, self._job = store, weakref.ref(job)
         self._root = Call()
         self._used: dict[str, Call] = {}
         self._running: set[Call] = set()
@@ -237,7 +237,7 @@ class Run:
             seconds = min(2 * seconds, _PAUSE_SECONDS_MAX)
 
     def _has_context(self) -> bool:
-        return running_log.get() == self._log()
+        return getattr(running_log.get(), "__self__", self) is self._job()
 
     def _caller(self) -> Call | None:
         """A thread without the job's context works for the handler's memo. `None` if there are several."""
