@@ -365,6 +365,34 @@ assert jobs(unfinished, lambda: sql("SELECT to_regclass('t{name}')::text"), sess
         run(QUICK + TENANTS + program, PORT=port)
 
 
+@pytest.mark.parametrize("has_pooler", [False, True])
+def test_psycopg2_keeps_its_connection_and_no_setting(server, run, has_pooler):
+    program = """
+sys.modules["psycopg"] = None
+assert connection.Database.__name__ == "psycopg2"
+from psycopg2.sql import SQL
+
+def pid():
+    assert session() == "postgres" + DEFAULT
+    return sql("SELECT pg_backend_pid()")
+
+def change():
+    change_schema()
+    sql(SQL("SET a.b = 7"))
+    return transaction.atomic(pid_after_change)()
+
+def pid_after_change():
+    sql("SET ROLE pg_monitor; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+    assert session() == "pg_monitortenant7"
+    return sql("SELECT pg_backend_pid()")
+
+assert len(set(jobs(pid, change, pid))) == 1
+assert len(set(asyncio.run(async_jobs(pid, change, pid)))) == 1
+"""
+    with server.pgbouncer(postgres="pool_mode=transaction") as port:
+        run(QUICK + TENANTS + program, PORT=port if has_pooler else server.port)
+
+
 def test_a_pooled_connection_that_a_job_closes_is_reset(run):
     program = """
 def closes():
@@ -482,8 +510,12 @@ sys.exit()
 
 
 @pytest.mark.parametrize(("setting", "threads"), [({}, 1), ({"ISOLATE_ASYNC_JOBS": True}, 2)])
-def test_async_jobs_take_turns_if_sqlite_is_the_only_database(run, setting, threads):
+def test_async_jobs_take_turns_if_all_databases_are_sqlite(run, tmp_path, setting, threads):
+    (tmp_path / "engine").mkdir()
+    (tmp_path / "engine/base.py").write_text("from django.db.backends.sqlite3.base import DatabaseWrapper")
     program = f"""
+settings.DATABASES["other"] = dict(ENGINE="engine", NAME="other.db")
+settings.DATABASES["unused"] = dict()
 settings.LANEWAY = {setting}
 threads = []
 asyncio.run(async_jobs(*[lambda: threads.append(threading.current_thread())] * 2))

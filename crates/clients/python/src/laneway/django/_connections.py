@@ -102,7 +102,16 @@ def _isolates_async_jobs() -> bool:
         return bool(chosen)
     # SQLite fails a transaction that has read and then meets another writer, so its jobs must take turns.
     databases = sys.modules["django.db"].connections.settings.values()
-    return [each["ENGINE"] for each in databases] != ["django.db.backends.sqlite3"]
+    return {_vendor_of(each["ENGINE"]) for each in databases} - {"unknown"} != {"sqlite"}
+
+
+@cache
+def _vendor_of(engine: str) -> str:
+    try:
+        return str(sys.modules["django.db.utils"].load_backend(engine).DatabaseWrapper.vendor)
+    except Exception:
+        # An alias that no job uses may lack its engine. Django's dummy engine has this vendor too.
+        return "unknown"
 
 
 def _is_in_test() -> bool:
