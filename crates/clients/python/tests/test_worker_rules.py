@@ -168,6 +168,24 @@ def test_deploys_use_no_attempt_and_repeat_no_only_attempt():
     assert (len(runs(once)), once.error) == (1, "interrupted by shutdown")
 
 
+@pytest.mark.parametrize("is_embedded", [False, True])
+@pytest.mark.parametrize("seconds", [20, 600])
+def test_an_outage_does_not_prolong_a_stop_beyond_30_seconds(is_embedded, seconds):
+    events = [(4, "outage"), (5, "deploy")]
+    simulation = Simulation([Record("thread", seconds)], events, is_embedded=is_embedded, lease_seconds=60)
+    was_stopping = []
+    simulation.loop.call_at(36, lambda: was_stopping.append(simulation.process.is_stopping))
+    simulation.run()
+    assert was_stopping == [False]
+
+
+def test_a_stop_outlasts_a_failover_that_begins_as_its_handlers_end():
+    simulation = Simulation([job := Record("thread", 600)], [(5, "deploy")])
+    simulation.loop.call_at(30.5, setattr, simulation, "down_until", 40)
+    simulation.run()
+    assert runs(job)[0].end == "release"
+
+
 @pytest.mark.parametrize(("name", "unique"), [("retry", False), ("retry", True), ("wait", False)])
 def test_a_call_that_hangs_is_logged_and_retried(name, unique, caplog):
     Simulation([job := Record("hang", 45, name, unique=unique)]).run()

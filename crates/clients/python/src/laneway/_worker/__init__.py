@@ -167,6 +167,9 @@ class AsyncWorker:
         self._has_run = self._are_handlers_done = False
         self._error: Exception | None = None
         self._failures = 0
+        # Whether a request has failed since the last receive or settlement that succeeded.
+        self._is_failing = False
+        self._stop_began_at = math.inf
         self._log_at = 0.0
         # When a message was last settled, and when the last long poll began that got none.
         self._settled_at = self._empty_at = -math.inf
@@ -198,6 +201,7 @@ class AsyncWorker:
 
     def stop(self) -> None:
         """Makes `run` finish the running handlers, return all other messages, and end."""
+        self._stop_began_at = min(self._stop_began_at, monotonic())
         self._stopping.set()
         self._dispatcher.stop()
         self._wake.set()
@@ -244,7 +248,11 @@ class AsyncWorker:
             self._are_handlers_done = True
             self._wake.set()
             # Time for one attempt at a hung node, and one at another.
-            await asyncio.wait([pump], timeout=_REPORT_SECONDS + 2 * self._request_timeout)
+            seconds = 2 * self._request_timeout
+            if self._is_failing:
+                # The wait for the handlers has already given the broker time to come back.
+                seconds = max(0, self._stop_began_at + seconds - monotonic())
+            await asyncio.wait([pump], timeout=_REPORT_SECONDS + seconds)
         finally:
             if self._leases:
                 _log.warning("%d message(s) return only when their leases end", len(self._leases))
@@ -431,6 +439,7 @@ class AsyncWorker:
                 request.node,
                 request.prefetch,
             )
+            self._is_failing = False
             self._settler.limit.on_success()
             again = self._confirm(settlements, rejections)
             if request.size:
@@ -550,6 +559,7 @@ class AsyncWorker:
             self._dispatcher.interrupt(batch)
 
     def _report(self, error: LanewayError) -> None:
+        self._is_failing = True
         if not is_transient(error):
             self._end_with(error)
         elif monotonic() >= self._log_at and not error._is_cut_poll:
