@@ -65,6 +65,21 @@ def test_a_result_that_is_too_large_by_itself_fails_only_its_job(proxy, name):
     assert "the result of 20002 bytes is too large" in large.error
 
 
+REFUSED = {"$serde_json::private::RawValue": "1"}
+
+
+def test_a_result_that_the_broker_cannot_read_fails_only_its_job(proxy, name):
+    refused, *others = outcomes(proxy, name, 4, lambda _, number: number or REFUSED)
+    assert (refused.state, others) == ("failed", [1, 2, 3])
+    assert "the broker refused the result: bad body" in refused.error
+
+
+def test_progress_that_the_broker_cannot_read_costs_no_other_job_its_own(client, proxy, name):
+    outcomes(proxy, name, 4, lambda job, number: job.progress(number or REFUSED))
+    jobs = [client.job(each["id"]).status() for each in client.jobs(queue=name)]
+    assert {each["progress"] for each in jobs} == {None, 1, 2, 3}
+
+
 def test_failures_arrive_although_their_progress_and_text_are_too_large(proxy, name):
     def fail(job, number):
         job.progress("x" * 2000)

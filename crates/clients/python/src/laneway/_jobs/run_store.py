@@ -17,7 +17,7 @@ from .. import _errors, _json, _workflows
 from .._errors import DeadLetter, JobCancelled, LanewayError, Postpone
 from .._message import Message
 from .._transport import Transport, backoff, escape, in_halves
-from .._worker.source import is_undecided
+from .._worker.source import VALUE_REFUSALS, is_undecided
 from . import memo_values
 from .queues import with_queues
 
@@ -317,18 +317,15 @@ class _Append:
         finally:
             if _open_appends.get(self._key) is self:
                 del _open_appends[self._key]
-        self._results = await in_halves(self._items, self._post)
+        self._results = await in_halves(self._items, self._post, VALUE_REFUSALS)
 
     async def _post(self, items: Sequence[bytes]) -> Results:
         body = b'{"receipts":[%b]}' % b",".join(items)
         try:
             response = await self._transport.request("POST", f"{self._path}/append", body)
         except LanewayError as error:
-            if error.status == 413 and len(items) > 1:
+            if error.status in VALUE_REFUSALS and len(items) > 1:
                 raise
-            if error.status == 400 and len(items) > 1:
-                # One job's value must not fail the others.
-                return [result for item in items for result in await self._post([item])]
             return [error] * len(items)
         return [
             _errors.of_detail(each["error"]) if each.get("error") else None for each in response["results"]

@@ -27,7 +27,7 @@ from .._worker import RELEASE_SECONDS_MAX, AsyncWorker, WorkerOptions
 from .._worker.dispatcher import StartHandler
 from .._worker.message_source import MessageSource
 from .._worker.outcomes import Failed
-from .._worker.source import Rejections, Settlement, Verb, is_undecided
+from .._worker.source import VALUE_REFUSALS, Rejections, Settlement, Verb, is_undecided
 from . import queues as job_queues
 from . import schedules as job_schedules
 from .functions import OTHER_TASKS, Declared, function_for
@@ -236,8 +236,9 @@ class JobSource(MessageSource):
             if not sent:
                 return {}
             changes = [self._change(each, progress) for each, progress in sent.items()]
+            rejections = await in_halves(changes, self._post_progress, VALUE_REFUSALS)
             again = {}
-            for message, rejection in zip(sent, await in_halves(changes, self._post_progress), strict=True):
+            for message, rejection in zip(sent, rejections, strict=True):
                 if rejection and is_undecided(rejection):
                     again[message] = rejection
                     continue
@@ -261,7 +262,7 @@ class JobSource(MessageSource):
         try:
             return await self._settle("visibility", changes)
         except LanewayError as error:
-            if error.status == 413 and len(changes) > 1:
+            if error.status in VALUE_REFUSALS and len(changes) > 1:
                 raise
             if not is_undecided(error):
                 reason = "is too large" if error.status == 413 else "was refused"

@@ -103,15 +103,19 @@ class Retries:
         await asyncio.sleep(seconds)
 
 
-async def in_halves(items: Sequence[T], send: Callable[[Sequence[T]], Awaitable[Sequence[R]]]) -> list[R]:
-    """Splits a batch for as long as it is too large, as for a proxy. Raises if a single item is."""
+async def in_halves(
+    items: Sequence[T],
+    send: Callable[[Sequence[T]], Awaitable[Sequence[R]]],
+    statuses: Sequence[int] = (413,),
+) -> list[R]:
+    """Splits a batch for as long as it gets one of `statuses`, as from a proxy. Raises if one item does."""
     try:
         return list(await send(items))
     except LanewayError as error:
-        if error.status != 413 or len(items) < 2:
+        if error.status not in statuses or len(items) < 2:
             raise
     middle = len(items) // 2
-    return await in_halves(items[:middle], send) + await in_halves(items[middle:], send)
+    return await in_halves(items[:middle], send, statuses) + await in_halves(items[middle:], send, statuses)
 
 
 def escape(name: str) -> str:

@@ -27,7 +27,7 @@ from .outcomes import Failed, conclude
 from .planner import POLLS_MAX, Load, Planner, Request
 from .prefetch import JOB_WAIT_SECONDS_MAX, Prefetch
 from .settler import Settler
-from .source import Rejections, Settlement, Source, is_transient, is_undecided
+from .source import VALUE_REFUSALS, Rejections, Settlement, Source, is_transient, is_undecided
 from .stalls import Watcher, pacer
 from .suspects import gate
 
@@ -455,8 +455,8 @@ class AsyncWorker:
                 await asyncio.sleep(started + _POLL_PAUSE - monotonic())
             return again
         except LanewayError as error:
-            if error.status == 413 and request.size and any(each.has_result for each in settlements):
-                # A result may fit only in a request of its own.
+            if request.size and _may_refuse_result(error, settlements):
+                # A result may fit only in a request of its own, and the receive may be at fault instead.
                 self._planner.on_failure(error.code, monotonic())
                 return settlements
             if request.size and is_transient(error):
@@ -472,18 +472,19 @@ class AsyncWorker:
             self._wake.set()
 
     def _on_error(self, settlements: list[Settlement], error: LanewayError) -> list[Settlement]:
-        if error.status == 413 and settlements:
+        if (error.status == 413 and settlements) or _may_refuse_result(error, settlements):
             self._settler.limit.on_too_large(len(settlements))
-            return settlements if len(settlements) > 1 else self._shrink(settlements[0])
+            return settlements if len(settlements) > 1 else self._shrink(settlements[0], error)
         self._report(error)
         return [each.retried() for each in settlements] if is_transient(error) else []
 
-    def _shrink(self, settlement: Settlement) -> list[Settlement]:
-        """What to send in place of a settlement that is too large by itself."""
+    def _shrink(self, settlement: Settlement, error: LanewayError) -> list[Settlement]:
+        """What to send in place of a settlement that is too large by itself, or whose result is refused."""
         message = settlement.message
         if settlement.has_result:
             size = len(message._attempt.result)
-            text = f"the result of {size} bytes is too large for the broker or a proxy (413)"
+            too_large = f"the result of {size} bytes is too large for the broker or a proxy (413)"
+            text = too_large if error.status == 413 else f"the broker refused the result: {error}"
             return [conclude(message, Failed("dead-letter", text), self._dispatcher._backoff(message))]
         if settlement.details:
             return [replace(settlement, details=None)]
@@ -581,6 +582,10 @@ def are_empty(workers: Sequence[AsyncWorker]) -> bool:
 @lru_cache
 def _warn_of_costs_once(queue: str) -> None:
     _log.warning("%r ignores charges and pauses, which need a message queue and feature level 10", queue)
+
+
+def _may_refuse_result(error: LanewayError, settlements: Sequence[Settlement]) -> bool:
+    return error.status in VALUE_REFUSALS and any(each.has_result for each in settlements)
 
 
 def _refusal(settlement: Settlement, rejection: LanewayError) -> str | None:

@@ -22,6 +22,9 @@ Verb = Literal["ack", "release", "nack", "dead-letter", "sleep"]
 # For each item of a request, why it was rejected.
 Rejections = Sequence[LanewayError | None]
 
+# A whole request gets one of these for a single job's value that is unreadable or too large.
+VALUE_REFUSALS = (400, 413)
+
 WANT_HINTS = {"x-laneway-want-hints": "1"}
 # For a worker that has got no hints. These are safe for every queue.
 NO_HINTS: wire.WorkerHints = {"mayPrefetch": False, "needsBackoff": False}
