@@ -13,7 +13,7 @@ const PLAIN_DEPTH_MAX = 64;
 
 /** A whole payload that is JSON text already, such as a message's `body`. It is sent unchanged. */
 export class RawJson {
-  readonly #text: string;
+  #text: string;
 
   constructor(text: string) {
     // Half of a surrogate pair has no form in UTF-8.
@@ -25,6 +25,16 @@ export class RawJson {
       throw invalid('RawJson needs the text of one JSON value');
     }
     this.#text = text;
+  }
+
+  /**
+   * For what `toJson` has returned, which needs no second parse.
+   * @internal
+   */
+  static ofEncoded(text: string): RawJson {
+    const json = new RawJson('0');
+    json.#text = text;
+    return json;
   }
 
   get text(): string {

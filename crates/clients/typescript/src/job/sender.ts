@@ -101,7 +101,7 @@ export class JobSender<Args = unknown, R = unknown> {
   }
 
   async #store(args: Args, options: MessageSendOptions, mayWait: boolean): Promise<AwaitedSend & { jobId: string }> {
-    const json = new RawJson(this.encodeArgs(args));
+    const json = RawJson.ofEncoded(this.encodeArgs(args));
     // Without an await, jobs of one group keep the order of the calls.
     const validating = this.#validate(json.text);
     if (validating) await validating;
