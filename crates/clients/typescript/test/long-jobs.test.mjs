@@ -100,10 +100,12 @@ for (const mode of ['broker', 'inline']) {
   });
 }
 
-test('memo and emit work apart from their job, which can still be cloned and given members', async (t) => {
+test('the methods work apart from their job, which can still be cloned and given members', async (t) => {
   const handler = async (_, job) => {
-    const { memo, emit } = job;
+    const { memo, emit, progress, log, charge, results, add } = job;
     await emit(await memo('key', () => 'a'));
+    for (const report of [progress, log, charge]) report(1);
+    for (const ofWorkflow of [results, add]) await assert.rejects(ofWorkflow('step'), /not part of a workflow/);
     assert.equal(emit, job.emit);
     assert.equal(structuredClone(job).id, job.id);
     Object.assign(job, { memo: 1, emit: 2 });

@@ -107,18 +107,12 @@ export class RunningJob implements JobContext {
   readonly #reporter: Reporter;
   #hasDroppedProgress = false;
 
-  // As fields, these would keep a job from being cloned. A program may keep its own value under such a name.
+  // Every method is bound, so that a handler can destructure its job. As fields, they would keep it from being cloned.
   static {
-    for (const name of DURABLE_MEMBERS) {
-      Object.defineProperty(this.prototype, name, {
-        configurable: true,
-        get(this: RunningJob) {
-          return this.#durable().members[name];
-        },
-        set(this: RunningJob, value: unknown) {
-          Object.defineProperty(this, name, { value, writable: true, enumerable: true, configurable: true });
-        },
-      });
+    for (const name of DURABLE_MEMBERS) defineMember(this, name, (job) => job.#durable().members[name]);
+    for (const name of ['progress', 'log', 'charge', 'results', 'add'] as const) {
+      const method = Reflect.get(this.prototype, name) as (...args: unknown[]) => unknown;
+      defineMember(this, name, (job) => method.bind(job));
     }
   }
 
@@ -190,6 +184,19 @@ export class RunningJob implements JobContext {
     if (this.workflow === undefined) throw invalid('this job is not part of a workflow');
     return this.workflow;
   }
+}
+
+/** A program may keep its own value under such a name. */
+function defineMember({ prototype }: typeof RunningJob, name: string, get: (job: RunningJob) => unknown): void {
+  Object.defineProperty(prototype, name, {
+    configurable: true,
+    get(this: RunningJob) {
+      return get(this);
+    },
+    set(this: RunningJob, value: unknown) {
+      Object.defineProperty(this, name, { value, writable: true, enumerable: true, configurable: true });
+    },
+  });
 }
 
 /** @internal */
