@@ -7,13 +7,15 @@
 //!               ‖ u32 groups ‖ groups with FRAMES
 //! group:        u16 bytes ‖ queue ‖ u16 bytes ‖ lane ‖ u32 messages ‖ messages
 //! message:      [u16 bytes ‖ transaction id, with IDS] ‖ u32 bytes ‖ payload
-//! with FRAMES:  u32 bytes ‖ one zstd frame of messages: u32 bytes ‖ u8 0 ‖ 16 bytes of id
-//!               ‖ u16 bytes ‖ transaction id ‖ payload
+//! with FRAMES:  u32 bytes ‖ one zstd frame of messages: u32 bytes ‖ u8 flags ‖ 16 bytes of id
+//!               ‖ u16 bytes ‖ transaction id ‖ [u16 bytes ‖ headers, with HEADERS] ‖ payload
+//! headers:      u16 count ‖ for each: u8 bytes ‖ name ‖ u16 bytes ‖ value
 //! ```
 //!
 //! Names and payloads are checked as those of JSON bodies are. What is unpacked counts as if it had been
 //! received, and so do 256 bytes for each message.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
@@ -21,6 +23,7 @@ use bytes::{Buf, Bytes};
 use laneway_core::ids::UuidText;
 use laneway_node::{PushItem, bounded_json};
 
+use super::headers;
 use super::push::Lanes;
 use crate::error::ApiError;
 use crate::gateway::body::{BodyReader, Received};
@@ -43,6 +46,9 @@ const COUNTS: u8 = 2;
 const IDS: u8 = 4;
 /// The messages of each group are one zstd frame.
 const FRAMES: u8 = 8;
+
+/// The only flag of a message.
+const HEADERS: u8 = 8;
 
 /// Whether a body is in a binary form. Some of Queen's tools label every body as JSON.
 pub(crate) fn is_binary(headers: &HeaderMap, body: &[u8]) -> bool {
@@ -165,16 +171,14 @@ impl<'a> Groups<'a> {
                     .unpack(self.received, packed, unpacked_bytes(packed)?)?;
                 let mut frames = Reader { rest: &unpacked };
                 for at in 0..messages {
-                    let (message_id, id, payload) = frames.frame()?;
+                    let frame = frames.frame()?;
                     // Its own id is the transaction id when it has no other.
-                    let own = id.is_empty().then(|| UuidText::new(message_id));
-                    self.message(
-                        || place(at),
-                        &unpacked,
-                        names,
-                        own.as_deref().unwrap_or(id),
-                        payload,
-                    )?;
+                    let own = frame.transaction_id.is_empty().then(|| UuidText::new(frame.id));
+                    let id = own.as_deref().unwrap_or(frame.transaction_id);
+                    let item = self.message(|| place(at), &unpacked, names, id, frame.payload)?;
+                    if !frame.headers.is_empty() {
+                        headers::attach_pairs(item, &frame.headers)?;
+                    }
                 }
                 frames.end()?;
             } else {
@@ -196,12 +200,11 @@ impl<'a> Groups<'a> {
         (queue, lane): (&str, &str),
         id: &str,
         payload: &[u8],
-    ) -> Result<(), ApiError> {
+    ) -> Result<&mut PushItem, ApiError> {
         let json = bounded_json::parse_payload(payload)
             .map_err(|error| ApiError::bad_body(format!("{} is not valid JSON: {error}", place())))?;
         let item = self.lanes.item(body, place, queue, Some(lane), Some(id), json)?;
-        self.items.push(item);
-        Ok(())
+        Ok(self.items.push_mut(item))
     }
 }
 
@@ -210,6 +213,14 @@ fn unpacked_bytes(packed: &[u8]) -> Result<u32, ApiError> {
     let told = zstd::zstd_safe::get_frame_content_size(packed).ok().flatten();
     told.and_then(|bytes| u32::try_from(bytes).ok())
         .ok_or_else(|| ApiError::bad_body("a group is not a zstd frame with a content size"))
+}
+
+/// A message as its client frames it.
+struct Frame<'a> {
+    id: u128,
+    transaction_id: &'a str,
+    headers: BTreeMap<&'a str, &'a str>,
+    payload: &'a [u8],
 }
 
 /// What is left of a binary body.
@@ -253,19 +264,42 @@ impl<'a> Reader<'a> {
     /// Text with its length before it.
     fn text(&mut self) -> Result<&'a str, ApiError> {
         let bytes = self.u16()?;
+        self.text_of(bytes)
+    }
+
+    fn text_of(&mut self, bytes: u32) -> Result<&'a str, ApiError> {
         str::from_utf8(self.take(bytes)?)
             .map_err(|_| ApiError::bad_body("a name in the binary body is not UTF-8"))
     }
 
-    /// The id, transaction id and payload of a message as its client frames it.
-    fn frame(&mut self) -> Result<(u128, &'a str, &'a [u8]), ApiError> {
+    fn frame(&mut self) -> Result<Frame<'a>, ApiError> {
         let bytes = self.u32()?;
         let mut frame = Self {
             rest: self.take(bytes)?,
         };
-        frame.flags(0)?;
-        let id = frame.rest.try_get_u128().map_err(|_| short())?;
-        Ok((id, frame.text()?, frame.rest))
+        let flags = frame.flags(HEADERS)?;
+        Ok(Frame {
+            id: frame.rest.try_get_u128().map_err(|_| short())?,
+            transaction_id: frame.text()?,
+            headers: match flags {
+                HEADERS => frame.headers()?,
+                _ => BTreeMap::new(),
+            },
+            payload: frame.rest,
+        })
+    }
+
+    fn headers(&mut self) -> Result<BTreeMap<&'a str, &'a str>, ApiError> {
+        let bytes = self.u16()?;
+        let mut block = Self {
+            rest: self.take(bytes)?,
+        };
+        let mut headers = BTreeMap::new();
+        for _ in 0..block.u16()? {
+            let name_bytes = block.rest.try_get_u8().map_err(|_| short())?;
+            headers.insert(block.text_of(name_bytes.into())?, block.text()?);
+        }
+        block.end().map(|()| headers)
     }
 
     fn end(&self) -> Result<(), ApiError> {
@@ -382,6 +416,36 @@ mod tests {
             (&*transaction.head, transaction.counts),
             (&b"{\"operations\":[]}"[..], true)
         );
+    }
+
+    #[tokio::test]
+    async fn frames_carry_headers() {
+        let body = |headers: &[u8]| {
+            let length = u16::try_from(headers.len()).unwrap().to_le_bytes();
+            let frame = [&[HEADERS][..], &[7; 16], &sized("t"), &length, headers, b"1"].concat();
+            let frames = long(&zstd::bulk::compress(&long(&frame), 1).unwrap());
+            let one = 1u32.to_le_bytes();
+            [
+                &b"QPB1"[..],
+                &[FRAMES],
+                &one,
+                &sized("q"),
+                &sized(""),
+                &one,
+                &frames,
+            ]
+            .concat()
+        };
+        let read_body = read(body(b"\x02\0\x01b\x01\0\"\x01a\0\0")).await.unwrap();
+        let json =
+            Bytes::from_static(br#"{"items":[{"queue":"q","payload":1,"headers":{"b":"\"","a":""}}]}"#);
+        let expected = crate::queen::push::parse(None, None, &json, 1).unwrap();
+        assert_eq!(told(&read_body), [("Default", "t", "1")]);
+        assert!(expected.items[0].producer.is_some());
+        assert_eq!(read_body.items[0].producer, expected.items[0].producer);
+        for bad in [&b"\x01\0"[..], b"\x01\0\0\0\0", b"\0\0x", b"\x01\0\x01\xff\0\0"] {
+            assert_eq!(read(body(bad)).await.unwrap_err().parts().0, 400, "{bad:?}");
+        }
     }
 
     #[tokio::test]

@@ -30,6 +30,12 @@ pub(super) fn with_headers<T>(message: &PoppedMessage, row: T) -> Result<WithHea
     Ok(WithHeaders { row, headers })
 }
 
+/// [`attach`] for the headers of a binary body.
+pub(super) fn attach_pairs(item: &mut PushItem, pairs: &BTreeMap<&str, &str>) -> Result<(), ApiError> {
+    let json = serde_json::value::to_raw_value(pairs).expect("plain data is JSON");
+    attach(item, Some(&json))
+}
+
 /// Validates headers, and stores them with their message.
 pub(super) fn attach(item: &mut PushItem, headers: Option<&RawValue>) -> Result<(), ApiError> {
     let Some(json) = headers.map(RawValue::get).filter(|json| !is_empty_value(json)) else {
