@@ -322,6 +322,7 @@ test('with --processes, a rejection fails its own job, whose handler does not ou
   const handle = await worker.send('outlive', {}, { uniqueKey: 'a' });
   await assert.rejects(handle.result(), { error: 'forgotten' });
   assert.notEqual(await (await worker.send('pid')).result(), (await handle.status()).progress);
+  assert.match(worker.stderr, /the exit listener ran/);
 });
 
 test('after a rejection, a job keeps its unique key until its handler has ended', async (t) => {

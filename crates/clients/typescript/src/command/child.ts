@@ -106,7 +106,10 @@ async function run(queue: JobQueue, assignment: Assignment, capturesLogs: boolea
   flush();
   isRunning = false;
   report({ laneway: 'memory', bytes: process.memoryUsage.rss() });
-  report(outcome);
+  if (!runsOn) return report(outcome);
+  // The parent kills this process once it hears the outcome, so the application's exit listeners come first.
+  process.once('exit', () => report(outcome));
+  process.exit(1);
 }
 
 async function main([parent, captures, ...modules]: string[]): Promise<void> {

@@ -1,7 +1,7 @@
 // Jobs for the tests of an operator's flags.
 import { executionAsyncId } from 'node:async_hooks';
 import { once } from 'node:events';
-import { existsSync } from 'node:fs';
+import { existsSync, writeSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, Postpone, RetryAfter } from 'laneway';
@@ -98,6 +98,7 @@ queue.job(
   'outlive',
   async (_, job) => {
     job.progress(process.pid);
+    process.on('exit', () => writeSync(2, 'the exit listener ran\n'));
     void Promise.reject(new Error('forgotten'));
     await once(job.signal, 'abort');
     await appears(`${GO}-later`);
