@@ -33,6 +33,14 @@ pub(crate) struct KeySource {
     pub(crate) roots: Option<String>,
 }
 
+/// The URL of an issuer's discovery document.
+pub(crate) fn discovery_url(issuer: &str) -> String {
+    format!(
+        "{}/.well-known/openid-configuration",
+        issuer.trim_end_matches('/')
+    )
+}
+
 /// What a node reads of a discovery document.
 #[derive(Deserialize)]
 struct Provider {

@@ -12,12 +12,37 @@ use url::Url;
 use super::ConfigError;
 use super::check::{Checker, quoted};
 use super::raw::RawHttpSettings;
-use crate::key_set::KeySource;
+use crate::key_set::{KeySource, discovery_url};
+
+pub(super) const ROLE_CLAIMS: &str = "http.jwt_role_claims";
 
 const GRANTS_MAX: usize = 1000;
 
 /// Environment variables that turn authentication on in Queen.
 const QUEEN_VARIABLES: [&str; 2] = ["JWT_ENABLED", "JWT_SECRET"];
+
+/// Chooses the role claims of settings that name none. A provider may fill `role` and `roles` for other
+/// applications, so the choice never depends on the grants: removing the last one must not give new rights.
+pub(super) fn default_role_claims(
+    raw: &mut RawHttpSettings,
+    checker: &Checker<'_>,
+) -> Result<(), ConfigError> {
+    if is_discovered(raw) || !raw.jwt_client_id.is_empty() {
+        raw.jwt_role_claims.clear();
+    } else if names_keys(raw) && !raw.jwt_grants.is_empty() {
+        let wanted = r#"set beside jwt_grants: [] to give rights only by group, or ["role", "roles"] if a token's own roles count too"#;
+        return Err(checker.refusal(ROLE_CLAIMS, "(not set)", wanted));
+    }
+    Ok(())
+}
+
+fn names_keys(raw: &RawHttpSettings) -> bool {
+    !raw.jwt_key_file.is_empty() || !raw.jwt_keys_url.is_empty()
+}
+
+fn is_discovered(raw: &RawHttpSettings) -> bool {
+    !names_keys(raw) && !raw.jwt_issuer.is_empty()
+}
 
 /// The token verifier, if JWTs are configured.
 pub(super) fn auth(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<Option<Auth>, ConfigError> {
@@ -77,14 +102,9 @@ fn check_issuer(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<(), Conf
 }
 
 fn claim_rules(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<ClaimRules, ConfigError> {
-    let mut role_claims = raw.jwt_role_claims.clone();
-    if role_claims.is_empty() && raw.jwt_grants.is_empty() {
-        if !raw.jwt_client_id.is_empty() {
-            let wanted =
-                "at least one grant, or else jwt_role_claims: a person who signs in has no other rights";
-            return Err(checker.refusal("http.jwt_grants", "[]", wanted));
-        }
-        role_claims = ClaimRules::default().role_claims;
+    // A refusal would make a reload keep the last grant.
+    if raw.jwt_role_claims.is_empty() && raw.jwt_grants.is_empty() {
+        tracing::warn!("no JWT has any rights: set http.jwt_grants or http.jwt_role_claims");
     }
     let mut grants = Vec::new();
     for given in raw.jwt_grants.iter().cloned() {
@@ -105,7 +125,7 @@ fn claim_rules(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<ClaimRule
         ));
     }
     Ok(ClaimRules {
-        role_claims,
+        role_claims: raw.jwt_role_claims.clone(),
         groups_claim: raw.jwt_groups_claim.clone(),
         name_claims: raw.jwt_name_claims.clone(),
         grants,
@@ -118,7 +138,7 @@ fn check_unused(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<(), Conf
     let (given, default) = (json!(raw), json!(RawHttpSettings::default()));
     for key in [
         "http.jwt_audience",
-        "http.jwt_role_claims",
+        ROLE_CLAIMS,
         "http.jwt_grants",
         "http.jwt_groups_claim",
         "http.jwt_name_claims",
@@ -147,14 +167,9 @@ pub(super) fn endpoint(
     checker: &Checker<'_>,
 ) -> Result<Option<KeySource>, ConfigError> {
     let (ca_key, ca_file) = ("http.jwt_keys_ca_file", &raw.jwt_keys_ca_file);
-    let is_discovered =
-        raw.jwt_key_file.is_empty() && raw.jwt_keys_url.is_empty() && !raw.jwt_issuer.is_empty();
-    let url = if is_discovered {
+    let url = if is_discovered(raw) {
         check_issuer(raw, checker)?;
-        format!(
-            "{}/.well-known/openid-configuration",
-            raw.jwt_issuer.trim_end_matches('/')
-        )
+        discovery_url(&raw.jwt_issuer)
     } else {
         raw.jwt_keys_url.clone()
     };
@@ -182,6 +197,6 @@ pub(super) fn endpoint(
             .with_roots(roots)
             .ok_or_else(|| bad_ca("a file of PEM certificates"))?;
     }
-    let issuer = is_discovered.then(|| raw.jwt_issuer.clone());
+    let issuer = is_discovered(raw).then(|| raw.jwt_issuer.clone());
     Ok(Some(KeySource { url, issuer, roots }))
 }

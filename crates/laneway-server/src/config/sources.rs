@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::check::Checker;
 use super::overrides::{KEYS, Overrides};
 use super::raw::{RawClusterFile, RawNodeFile};
-use super::{ConfigError, parse};
+use super::{ConfigError, jwt, parse};
 
 /// Stands for the node file in messages when there is none.
 const NO_FILE: &str = "configuration";
@@ -62,8 +62,11 @@ impl Sources {
             None => String::new(),
         };
         let node = parse::node_file(path, &node_text)?;
-        let node = self.overrides.apply(node)?;
+        let mut node = self.overrides.apply(node)?;
         let (key, checker) = ("cluster_file", Checker { path });
+        if !self.sets(&node_text, jwt::ROLE_CLAIMS) {
+            jwt::default_role_claims(&mut node.http, &checker)?;
+        }
         let is_named = self.file.is_some() || self.overrides.origin(key).is_some();
         let (cluster_file, cluster_text) = if is_named {
             (

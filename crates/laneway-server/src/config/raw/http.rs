@@ -78,14 +78,15 @@ pub(crate) struct RawHttpSettings {
     /// Unit: path. Default: `""`.
     pub jwt_keys_ca_file: String,
     /// Claims that hold a token's roles, as a string or a list. Dots select nested claims
-    /// (`realm_access.roles`). `scope` and `scp` are split at spaces. If it is empty and there are no
-    /// `jwt_grants`, the claims are `role` and `roles`.
+    /// (`realm_access.roles`). `scope` and `scp` are split at spaces. With `jwt_client_id`, or with keys that
+    /// are found by discovery, the default is `[]`. Otherwise it must be set if there are `jwt_grants`.
     ///
-    /// Unit: a claim or a list of claims. Default: `[]`.
+    /// Unit: a claim or a list of claims. Default: `["role", "roles"]`.
     #[serde(deserialize_with = "one_or_many")]
     pub jwt_role_claims: Vec<String>,
     /// The public OpenID Connect client with which people sign in. It needs `jwt_issuer`. A token may have it
-    /// as its `aud`, in place of `jwt_audience`.
+    /// as its `aud`, in place of `jwt_audience`, unless its `azp` names another client. If the provider's
+    /// token endpoint is on another host than its issuer, leave out `jwt_keys_url` and `jwt_key_file`.
     ///
     /// Unit: text. Default: `""`.
     pub jwt_client_id: String,
@@ -143,7 +144,7 @@ impl Default for RawHttpSettings {
             jwt_clock_skew_seconds: 30,
             responses_bytes_max: http.responses_bytes_max,
             jwt_keys_ca_file: String::new(),
-            jwt_role_claims: Vec::new(),
+            jwt_role_claims: claims.role_claims,
             jwt_client_id: String::new(),
             jwt_scopes: ["openid", "profile", "email"].map(str::to_owned).into(),
             jwt_groups_claim: claims.groups_claim,

@@ -18,6 +18,7 @@ use reqwest::{Certificate, redirect};
 use serde::{Deserialize, Serialize};
 
 use crate::ctl::terminal::note;
+use crate::key_set::discovery_url;
 
 /// The usual client of `oauth2`, whose token response also has an ID token.
 type Client = oauth2::Client<
@@ -97,10 +98,7 @@ fn http_client(issuer: &str, ca_file: Option<&Path>, wait: Duration) -> Result<r
 }
 
 async fn discover(http: &reqwest::Client, issuer: &str) -> Result<Metadata> {
-    let url = format!(
-        "{}/.well-known/openid-configuration",
-        issuer.trim_end_matches('/')
-    );
+    let url = discovery_url(issuer);
     let metadata: Metadata = http.get(url).send().await?.error_for_status()?.json().await?;
     ensure!(
         metadata.issuer == issuer,

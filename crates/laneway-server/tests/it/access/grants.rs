@@ -105,6 +105,28 @@ async fn issuer_alone_finds_the_keys_and_sighup_reloads_the_grants() {
 }
 
 #[tokio::test]
+async fn removing_the_last_grant_ends_its_rights_and_gives_none_by_a_role_claim() {
+    let issuer = &serve_provider(Arc::new(Mutex::new("k")));
+    let keys_url = format!("jwt_keys_url = '{issuer}/keys'\njwt_role_claims = []");
+    for source in ["jwt_client_id = 'console'", "", &keys_url] {
+        let (dir, text) = (
+            temp_dir(),
+            settings(issuer).replace("jwt_client_id = 'console'", source),
+        );
+        let broker = &Broker::start_on(&dir.path().join("data"), &[], &text);
+        let member = person(broker, "k", issuer, "api");
+        member.until(200, "", "GET /v1/queues").await;
+
+        let file = dir.path().join("node.toml");
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(&file, text.split_once("[[http.jwt_grants]]").unwrap().0).unwrap();
+        broker.hang_up();
+        broker.wait_for_log("reloaded keys and log level");
+        member.expect(403, "GET /v1/queues").await;
+    }
+}
+
+#[tokio::test]
 async fn provider_with_another_issuer_gives_no_keys() {
     let dir = temp_dir();
     let issuer = &(serve_provider(Arc::new(Mutex::new("k"))) + "/");
@@ -138,7 +160,7 @@ fn faulty_grants_and_issuers_are_refused() {
         "JWKS of the issuer",
     );
     let (without_grants, _) = good.split_once("[[http.jwt_grants]]").unwrap();
-    check(without_grants, "", 1, "at least one grant");
+    check(without_grants, "", 0, "no JWT has any rights");
     check(&good, "g=admin", 1, "a list of grants in JSON");
     for (from, to, expected) in [
         ("'operator'", "'boss'", "roles must be one or more of"),
@@ -153,6 +175,11 @@ fn faulty_grants_and_issuers_are_refused() {
             "http.jwt_audience",
         ),
         ("jwt_issuer = 'https://id.example'", "", "http.jwt_issuer"),
+        (
+            "jwt_client_id = 'console'",
+            "jwt_keys_url = 'https://id.example/keys'",
+            "set beside jwt_grants",
+        ),
         ("jwt_audience = 'api'", "jwt_scopes = 'email'", "includes openid"),
     ] {
         check(&good.replace(from, to), "", 1, expected);
