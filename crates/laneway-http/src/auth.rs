@@ -102,6 +102,27 @@ impl TokenRules {
         }
         validation
     }
+
+    /// What [`Self::validation`] leaves open.
+    fn check(&self, claims: &Value) -> Result<(), ApiError> {
+        // jsonwebtoken ignores an `nbf` that it cannot read (GHSA-h395-gr6q-cpjc).
+        let nbf = &claims["nbf"];
+        if !nbf.is_null() && nbf.as_f64().is_none_or(|seconds| seconds >= 1e18) {
+            return Err(invalid("nbf must be a number of seconds"));
+        }
+        // A provider may list our client in the `aud` of another client's tokens. OpenID Connect Core 1.0,
+        // section 3.1.3.7.
+        let (aud, azp) = (&claims["aud"], &claims["azp"]);
+        let is_foreign = |sign_in: &SignIn| !azp.is_null() && *azp != sign_in.client_id;
+        let is_in_aud =
+            |name: &String| aud == name || aud.as_array().is_some_and(|all| all.iter().any(|it| it == name));
+        if self.sign_in.as_ref().is_some_and(is_foreign) && !self.audience.as_ref().is_some_and(is_in_aud) {
+            return Err(invalid(
+                "it was issued to another client (azp), and its aud lacks the node's jwt_audience",
+            ));
+        }
+        Ok(())
+    }
 }
 
 impl Auth {
@@ -193,6 +214,7 @@ impl Auth {
                 Ok(token) => {
                     let claims: Value = bounded_json::parse(token.claims.get().as_bytes())
                         .map_err(|error| invalid(&format!("its claims are refused: {error}")))?;
+                    self.rules.check(&claims)?;
                     return Claims::read(&claims, &self.claim_rules(), self.rules.clock_skew);
                 }
                 Err(error) if *error.kind() == ErrorKind::InvalidSignature => {}

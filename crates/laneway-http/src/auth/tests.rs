@@ -188,6 +188,8 @@ async fn invalid_claims_and_headers_are_rejected() {
         ("exp", json!(1_000_000)),
         ("exp", Value::Null),
         ("nbf", json!(LATER)),
+        ("nbf", json!(LATER.to_string())),
+        ("nbf", json!(1e30)),
         ("iss", json!("them")),
         ("iss", Value::Null),
         ("aud", json!("x")),
@@ -201,6 +203,33 @@ async fn invalid_claims_and_headers_are_rejected() {
     }
     for token in tokens {
         assert_eq!(auth.verify(&token).await.unwrap_err().parts().0, 401, "{token}");
+    }
+}
+
+#[tokio::test]
+async fn token_of_another_client_needs_the_audience_of_the_api() {
+    let sign_in = SignIn {
+        issuer: "us".to_owned(),
+        client_id: "console".to_owned(),
+        scopes: Vec::new(),
+    };
+    let rules = TokenRules {
+        audience: Some("api".to_owned()),
+        sign_in: Some(sign_in),
+        ..TokenRules::default()
+    };
+    let auth = Auth::new(SECRET, &rules).unwrap();
+    for (aud, azp, is_accepted) in [
+        (json!("console"), None, true),
+        (json!(["console", "account"]), Some("console"), true),
+        (json!(["console", "account"]), Some("wiki"), false),
+        (json!("console"), Some("wiki"), false),
+        (json!(["console", "api"]), Some("wiki"), true),
+        (json!("api"), Some("wiki"), true),
+    ] {
+        let claims = json!({"exp": LATER, "aud": aud, "azp": azp});
+        let verified = auth.verify(&hmac_token(&claims, SECRET)).await;
+        assert_eq!(verified.is_ok(), is_accepted, "{claims}");
     }
 }
 
