@@ -65,7 +65,7 @@ pub struct EphemeralAcks {
 pub struct EphemeralAck {
     /// The message's id.
     pub id: String,
-    /// `completed`, the default. Any other status has the message delivered again.
+    /// `completed`, the default, or `success`, `acked` or `ok`. Any other has the message delivered again.
     pub status: Option<String>,
 }
 

@@ -12,6 +12,7 @@ use laneway_core::state::ephemeral::{
     Row, SHARED_GROUP, Summary,
 };
 use laneway_node::{ErrorClass, RequestError};
+use laneway_wire::AckStatus;
 use laneway_wire::state::{
     EphemeralAckResult, EphemeralAcks, EphemeralConfig, EphemeralDeleted, EphemeralDepth, EphemeralDrops,
     EphemeralGroup, EphemeralMessage, EphemeralName, EphemeralOptions, EphemeralPartition, EphemeralPopped,
@@ -97,7 +98,7 @@ pub(crate) async fn ack(gateway: Gateway, request: Request) -> Result<Response, 
     let given: EphemeralAcks = parse(&received.bytes)?;
     // No message has the sequence number 0.
     let acks = Vec::from_iter(given.acks.iter().map(|ack| {
-        let is_completed = ack.status.as_deref().is_none_or(|status| status == "completed");
+        let is_completed = AckStatus::from_word(ack.status.as_deref()) == AckStatus::Completed;
         (u64::from_str_radix(&ack.id, 16).unwrap_or(0), is_completed)
     }));
     let group = group(given.group.as_deref())?;

@@ -73,7 +73,7 @@ async fn messages_are_leased_alone_and_dropped_at_the_retry_limit() {
         (json!([1, 3]), json!([2, 1]))
     );
     assert_eq!(ack(&broker, "g", id, "failed").await, "acked");
-    assert_eq!(ack(&broker, "g", &again[1]["id"], "completed").await, "acked");
+    assert_eq!(ack(&broker, "g", &again[1]["id"], "success").await, "acked");
     let expired = pop(&broker, "queue=q&group=g&wait=true").await;
     assert_eq!(
         (&expired[0]["id"], &expired[0]["attempts"]),
