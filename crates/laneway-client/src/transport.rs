@@ -248,15 +248,10 @@ impl Client {
                 return Ok(response);
             }
             let answer = Answer::read(response, None).await.map_err(failed)?;
-            if node.tracker.is_some() {
-                // As in `exchange`, a proxy's page is final only if it stands for the broker's own 404.
-                if !is_repeat && answer.is_404_page() && node.proxy_replaces_404().await {
-                    is_repeat = true;
-                    continue;
-                }
-                node.observe(&answer, is_repeat && answer.is_404_page())?;
+            if !node.calls_for_repeat(&answer, is_repeat).await? {
+                return Err(ClientError::Refused(answer.refusal()));
             }
-            return Err(ClientError::Refused(answer.refusal()));
+            is_repeat = true;
         }
     }
 
@@ -382,18 +377,27 @@ impl Client {
         request: &(dyn Fn(&Self) -> RequestBuilder + Sync),
         heartbeats: Option<&Notify>,
     ) -> Result<Answer, ClientError> {
-        let mut answer = self.round_trip(request(self), heartbeats).await?;
+        let mut is_repeat = false;
+        loop {
+            let answer = self.round_trip(request(self), heartbeats).await?;
+            if !self.calls_for_repeat(&answer, is_repeat).await? {
+                return Ok(answer);
+            }
+            is_repeat = true;
+        }
+    }
+
+    /// A proxy's page is final only if it stands for the broker's own 404, and comes twice: the first may be
+    /// from a reload that has just ended. Errors: as [`Self::observe`].
+    async fn calls_for_repeat(&self, answer: &Answer, is_repeat: bool) -> Result<bool, ClientError> {
         if self.tracker.is_none() {
-            return Ok(answer);
+            return Ok(false);
         }
-        let mut is_final = answer.is_optional;
+        let is_final = answer.is_optional || is_repeat && answer.is_404_page();
         if !is_final && answer.is_404_page() && self.proxy_replaces_404().await {
-            // The first page may have come from a reload that has just ended.
-            answer = self.round_trip(request(self), heartbeats).await?;
-            is_final = answer.is_404_page();
+            return Ok(true);
         }
-        self.observe(&answer, is_final)?;
-        Ok(answer)
+        self.observe(answer, is_final).map(|()| false)
     }
 
     /// Whether the address leads to a broker now, and a 404 of that broker does not arrive as it was sent.

@@ -3,7 +3,8 @@
 use axum::http::{HeaderMap, HeaderValue};
 use laneway_node::RequestId;
 use laneway_wire::limits::{
-    GROUP_DEFAULT, NAMES_BYTES_MAX, REQUEST_ID_BYTES_MAX, REQUEST_ID_HEADER, TRANSACTION_ID_BYTES_MAX,
+    GROUP_DEFAULT, LANE_DEFAULT, NAMES_BYTES_MAX, REQUEST_ID_BYTES_MAX, REQUEST_ID_HEADER,
+    TRANSACTION_ID_BYTES_MAX,
 };
 use percent_encoding::percent_decode_str;
 
@@ -92,6 +93,12 @@ pub(crate) fn check_names(queue: &str, lane: Option<&str>, group: Option<&str>) 
         )));
     }
     Ok(())
+}
+
+/// The lane that a request means, if its name and that of its queue are valid. An empty name is as none.
+pub(crate) fn checked_lane<'a>(queue: &str, lane: Option<&'a str>) -> Result<&'a str, ApiError> {
+    let lane = lane.filter(|lane| !lane.is_empty()).unwrap_or(LANE_DEFAULT);
+    check_names(queue, Some(lane), None).map(|()| lane)
 }
 
 /// A group without a queue: control characters and the bound of the contract.

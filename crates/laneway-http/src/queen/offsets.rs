@@ -7,7 +7,7 @@ use laneway_core::time::WallTime;
 use laneway_node::budget;
 use laneway_node::lanes::{LaneKey, Wanted};
 use laneway_wire::Object;
-use laneway_wire::limits::{ENTRIES_MAX, LANE_DEFAULT};
+use laneway_wire::limits::ENTRIES_MAX;
 use laneway_wire::offsets::{
     FoundOffset, FoundPosition, GROUP_POSITIONS_MAX, OffsetsRequest, OffsetsResponse, PositionsRequest,
     PositionsResponse,
@@ -15,7 +15,7 @@ use laneway_wire::offsets::{
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::names::{check_group, check_names};
+use crate::names::{check_group, checked_lane};
 use crate::{json, stamp};
 
 pub(crate) async fn by_time(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -23,7 +23,8 @@ pub(crate) async fn by_time(gateway: Gateway, request: Request) -> Result<Respon
     let body: OffsetsRequest = json::parse_limited(&received.bytes, ENTRIES_MAX, ApiError::too_many_entries)?;
     let (mut lookups, mut names) = (Vec::new(), Vec::new());
     for entry in body.entries {
-        let lane = checked_lane(&gateway, &entry.queue, entry.partition)?;
+        let lane = checked_lane(&entry.queue, entry.partition.as_deref())?.to_owned();
+        gateway.principal().check_queue(&entry.queue)?;
         let time = match entry.timestamp.parse::<u64>() {
             Ok(ms) => WallTime(ms.saturating_mul(1_000)),
             Err(_) => stamp::parse_time("timestamp", &entry.timestamp, stamp::Purpose::Listing)
@@ -64,7 +65,8 @@ pub(crate) async fn positions(gateway: Gateway, request: Request) -> Result<Resp
         None => lanes_of(&gateway, &consumer_group).await?,
     };
     for Object(entry) in entries.into_iter().flatten() {
-        let lane = checked_lane(&gateway, &entry.queue, entry.partition)?;
+        let lane = checked_lane(&entry.queue, entry.partition.as_deref())?.to_owned();
+        gateway.principal().check_queue(&entry.queue)?;
         names.push((entry.queue, lane));
     }
     let cursor = Wanted::Cursor(consumer_group.as_str().into());
@@ -108,14 +110,6 @@ async fn lanes_of(gateway: &Gateway, group: &str) -> Result<Vec<(String, String)
         }
     }
     Ok(names)
-}
-
-/// The lane that an entry names, if the names are valid and the caller may use the queue.
-fn checked_lane(gateway: &Gateway, queue: &str, lane: Option<String>) -> Result<String, ApiError> {
-    let lane = lane.unwrap_or_else(|| LANE_DEFAULT.to_owned());
-    check_names(queue, Some(&lane), None)?;
-    gateway.principal().check_queue(queue)?;
-    Ok(lane)
 }
 
 fn key(queue: &str, lane: &str) -> LaneKey {

@@ -26,7 +26,7 @@ async fn time_gives_the_first_offset_pushed_then_or_later() {
     let at = |timestamp: Value| json!({"queue": "q", "partition": 7, "timestamp": timestamp});
     let asked = json!({"entries": [
         at(json!(0)), at(second.clone()), at(json!(99_999_999_999_999_u64)),
-        {"queue": "q", "timestamp": 0}, {"queue": "none", "timestamp": 0},
+        {"queue": "q", "partition": "", "timestamp": 0}, {"queue": "none", "timestamp": 0},
     ]});
     let found = |offset: Value, ts: &Value| json!({"queue": "q", "partition": "7", "offset": offset, "ts": ts, "highWatermark": 4, "logStartOffset": 0});
     let empty = |queue: &str| json!({"queue": queue, "partition": "Default", "offset": null, "ts": null, "highWatermark": 0, "logStartOffset": 0});

@@ -54,6 +54,13 @@ pub(crate) fn known_level(replicas: &Replicas) -> Result<FeatureLevel, RequestEr
     }
 }
 
+/// The text of a refusal at a `level` below `needed`.
+pub(crate) fn level_too_low(action: &str, needed: FeatureLevel, level: FeatureLevel) -> String {
+    format!(
+        "{action} needs feature level {needed}, and the cluster is at level {level}: upgrade every node, then run laneway ctl cluster finalize"
+    )
+}
+
 impl Router {
     /// See [`feature_level`].
     pub(crate) fn feature_level(&self) -> FeatureLevel {
@@ -90,9 +97,7 @@ impl Router {
         if level >= needed {
             return Ok(());
         }
-        Err(conflict(format!(
-            "{action} needs feature level {needed}, and the cluster is at level {level}: upgrade every node, then run laneway ctl cluster finalize"
-        )))
+        Err(conflict(level_too_low(action, needed, level)))
     }
 
     /// For a request that also works below `needed`. Errors: as [`Self::learn_level`].

@@ -10,7 +10,7 @@ use laneway_node::access::Denied;
 use laneway_node::lanes::{Annotations, LaneKey, Wanted};
 use laneway_node::transactions::{Aborted, StateRequest, Transacted};
 use laneway_node::{FetchRead, FetchRequest, PoppedMessage, PushItem, PushReply, Rollback, TransactRequest};
-use laneway_wire::limits::{LANE_DEFAULT, TRANSACTION_BYTES_MAX};
+use laneway_wire::limits::TRANSACTION_BYTES_MAX;
 use laneway_wire::state::{LINKS_MAX, LinkOperation, LinkResult, LinkSource, RawOperations};
 use laneway_wire::{Object, TransactionRequest};
 
@@ -19,7 +19,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::gateway::body::Received;
 use crate::json;
-use crate::names::{check_names, quoted};
+use crate::names::{checked_lane, quoted};
 use crate::queen::headers;
 
 /// The type of the operation.
@@ -65,12 +65,6 @@ pub(super) fn parse(body: &[u8], given: &TransactionRequest<'_>) -> Result<Vec<L
     links.collect()
 }
 
-/// The name of a lane, if it and that of its queue are valid.
-fn checked_lane(queue: &str, lane: Option<&str>) -> Result<Arc<str>, ApiError> {
-    let lane = lane.filter(|lane| !lane.is_empty()).unwrap_or(LANE_DEFAULT);
-    check_names(queue, Some(lane), None).map(|()| lane.into())
-}
-
 impl Link {
     /// A link to the lane of `copy`. `own_lane` has the source if `from` names no lane.
     pub(in crate::queen) fn new(
@@ -82,7 +76,7 @@ impl Link {
             (Some(id), _) => id.parse::<LaneId>().ok().map(LaneKey::Id),
             (None, Some(queue)) => {
                 let lane = checked_lane(&queue, from.partition.as_deref())?;
-                Some(LaneKey::Name(Arc::<str>::from(queue), lane))
+                Some(LaneKey::Name(Arc::<str>::from(queue), lane.into()))
             }
             (None, None) => own_lane.map(LaneKey::Id),
         };
@@ -100,7 +94,7 @@ impl Link {
         let link: LinkOperation = json::parse(operation.as_bytes())?;
         let mut copy = PushItem {
             queue: link.queue.as_str().into(),
-            lane: checked_lane(&link.queue, link.partition.as_deref())?,
+            lane: checked_lane(&link.queue, link.partition.as_deref())?.into(),
             transaction_id: "".into(),
             trace_id: None,
             producer: None,

@@ -11,6 +11,7 @@ use tokio::time::timeout_at;
 use crate::messages::leader::Apply;
 use crate::messages::outgoing::{Controls, Outgoing};
 use crate::messages::{Error, Messages, NewMessage, Queue, QueuePatch, WallTime, records as jobs, validate};
+use crate::routing::features::level_too_low;
 
 impl Messages {
     /// Whether a send would accept the message.
@@ -90,14 +91,13 @@ impl Messages {
         self.router.feature_level() >= FeatureLevel::RELEASE_0_10
     }
 
+    /// This node's level may be stale, so a caller brings its catalog up to date before it reports the error.
     fn check_cost_level(&self, field: &str) -> Result<(), Error> {
         let (level, needed) = (self.router.feature_level(), FeatureLevel::RELEASE_0_10);
         if level >= needed {
             return Ok(());
         }
-        Err(Error::invalid(format!(
-            "{field} needs feature level {needed}, and the cluster is at level {level}: upgrade every node, then run laneway ctl cluster finalize"
-        )))
+        Err(Error::invalid(level_too_low(field, needed, level)))
     }
 
     pub(in crate::messages) fn check_due(&self, due: Due) -> Result<(), Error> {
