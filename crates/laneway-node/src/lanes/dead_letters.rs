@@ -397,7 +397,7 @@ async fn propose_replay(
         Reply::Replayed(answer) => Some(replayed(partition, answer).await?),
         Reply::Refused(Refusal::DeadLetterGone) => None,
         Reply::Refused(Refusal::GroupUnknown) => {
-            let message = "the consumer group that failed the message was deleted, so the dead letter is kept: to replay it to all groups, set onlyFailedGroup to false, or in ctl pass --all-groups";
+            let message = "the consumer group that failed the message was deleted, so the dead letter is kept: to replay it to all groups, use POST /v1/dead-letters/tasks/replay with onlyFailedGroup false, or in ctl pass --all-groups";
             return Err(RequestError::of(
                 ErrorClass::Conflict,
                 ErrorCode::Conflict,
