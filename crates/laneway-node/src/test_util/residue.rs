@@ -1,6 +1,6 @@
 //! Searches a data directory or a backup for a marker, also inside compressed frames.
 
-use std::io::ErrorKind;
+use std::io::{BufRead, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -60,12 +60,9 @@ fn files_of_backup(backup: &[u8]) -> Vec<u8> {
     files
 }
 
-/// Skips blocks of zeros, which are most of a log segment, because this runs without optimization.
+/// This runs without optimization, so it leaves the search for the first byte to the standard library.
 fn positions<'a>(bytes: &'a [u8], needle: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
-    const BLOCK_BYTES: usize = 4096;
-    let blocks = bytes.chunks(BLOCK_BYTES).enumerate();
-    blocks
-        .filter(move |(_, block)| block.contains(&needle[0]))
-        .flat_map(|(number, block)| number * BLOCK_BYTES..number * BLOCK_BYTES + block.len())
-        .filter(move |at| bytes[*at] == needle[0] && bytes[*at..].starts_with(needle))
+    let mut rest = bytes;
+    let next = move || (rest.skip_until(needle[0]).ok()? > 0).then(|| bytes.len() - rest.len() - 1);
+    std::iter::from_fn(next).filter(move |at| bytes[*at..].starts_with(needle))
 }

@@ -332,7 +332,9 @@ async fn erase(http: &Http) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_file_and_no_later_backup_holds_an_erased_tenant_despite_a_kill_and_a_node_that_was_down() {
-    let mut cluster = Cluster::start_as(Broker::node, 3, "limits.kept_answer_ms = '10s'\n", "").await;
+    // The erasure waits until the kept replies have expired.
+    let limit = format!("limits.kept_answer_ms = '{}s'\n", cases(2, 10));
+    let mut cluster = Cluster::start_as(Broker::node, 3, &limit, "").await;
     populate(&cluster.admin, cases(100, 2_000)).await;
     until(async || cluster.admin.metric("prometheus", "laneway_dormant_jobs").await >= Some(60)).await;
     let (own, others) = visible(&cluster.admin).await;
@@ -377,7 +379,7 @@ async fn no_file_and_no_later_backup_holds_an_erased_tenant_despite_a_kill_and_a
 
 #[tokio::test(start_paused = true)]
 async fn erasure_reaches_packed_records_and_the_samples_of_errors_but_no_other_project() {
-    let cluster = Cluster::simulate(3).await;
+    let cluster = Cluster::simulate(cases(1, 3)).await;
     let (http, shop) = (
         &cluster.admin,
         cluster.key("operator", json!({"project": "shop"})).await,

@@ -9,6 +9,7 @@ use laneway_client::wire::queues::{OnDuplicate, QueueSettings};
 use laneway_client::wire::workflows::{JobEventKind, JobState};
 use laneway_client::{Client, Cluster, Failure, Job, JobError, JobHandle, NewMessage};
 use laneway_node::FeatureLevel;
+use laneway_rig::cases;
 use serde_json::{from_value, json};
 use tokio::sync::Notify;
 
@@ -143,7 +144,7 @@ async fn neither_a_handler_nor_a_middleware_can_ignore_a_suspension() {
 
 #[tokio::test]
 async fn one_handler_runs_a_parent_twice_and_each_of_its_children_once() {
-    const CHILDREN: u32 = 1_100;
+    let children: u32 = cases(30, 1_100);
     let (_dir, _broker, _, cluster) = start().await;
     let queue = cluster.message_queue("q");
     let (parent, double) = (queue.job::<(), ()>("parent"), queue.job::<u32, u32>("double"));
@@ -157,7 +158,7 @@ async fn one_handler_runs_a_parent_twice_and_each_of_its_children_once() {
     });
     let worker = worker.job(&parent, move |job, ()| {
         of_parent[0].fetch_add(1, SeqCst);
-        let calls = Vec::from_iter((0..CHILDREN).map(|number| double.call(&number)));
+        let calls = Vec::from_iter((0..children).map(|number| double.call(&number)));
         async move {
             assert!(job.children::<u32>("none", []).await?.is_empty());
             let mut results = job.children_with_errors::<u32>("all", calls).await?.into_iter();
@@ -166,13 +167,13 @@ async fn one_handler_runs_a_parent_twice_and_each_of_its_children_once() {
             assert!(
                 results
                     .map(Result::unwrap)
-                    .eq((1..CHILDREN).map(|number| 2 * number))
+                    .eq((1..children).map(|number| 2 * number))
             );
             Ok(())
         }
     });
     working(worker, async { handle.result().await.unwrap() }).await;
-    assert_eq!([runs[0].load(SeqCst), runs[1].load(SeqCst)], [2, CHILDREN]);
+    assert_eq!([runs[0].load(SeqCst), runs[1].load(SeqCst)], [2, children]);
 }
 
 #[tokio::test]

@@ -112,7 +112,7 @@ pub(super) async fn check_survivors(name: &str, level: u16, check: impl AsyncFn(
     let host = format!("127.0.2.{}", 150 + level);
     let receiver = claim(&host);
     receiver.set_nonblocking(true).unwrap();
-    for is_finalized in [false, true] {
+    for is_finalized in [false, true].into_iter().skip(laneway_rig::cases(1, 0)) {
         let dir = unpack(name);
         let mut fixture = Fixture::start_survivors(dir.path(), &host, &receiver).await;
         fixture.await_floor().await;
