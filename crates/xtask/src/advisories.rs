@@ -36,10 +36,15 @@ pub(crate) struct AdvisoriesArgs {
 pub(crate) fn check(args: &AdvisoriesArgs) -> Result<()> {
     let mut scanner = repo::command("osv-scanner");
     scanner.args(["scan", "source", "--config", ACCEPTED]);
+    let links = tempfile::tempdir()?;
     if let Some(folder) = &args.databases {
         let folder = std::path::absolute(folder)?;
         require_recent(&folder, SystemTime::now())?;
-        scanner.arg("--offline").env(DATABASES, folder);
+        // The scanner reads the second folder from version 2.5 on.
+        for name in ["osv-scanner", "osv-scalibr"] {
+            std::os::unix::fs::symlink(folder.join("osv-scanner"), links.path().join(name))?;
+        }
+        scanner.arg("--offline").env(DATABASES, links.path());
     }
     for path in repo::all_files()?.iter().filter(|path| is_lock_file(path)) {
         scanner.arg("--lockfile").arg(path);
