@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::messages::{Operation, Settle};
 
+use super::by_partition::Results;
 use super::idempotency::idempotency;
 use super::leader::{Apply, Indexed};
 use super::records::read::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
@@ -16,8 +17,6 @@ use super::{Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, 
 /// A nack's error text stays in memory, so it is cut to this length.
 const ERROR_BYTES_MAX: usize = 1_024;
 
-type SettleResult = Result<(), SettleError>;
-
 impl Messages {
     /// Settles each receipt on its own, and returns the results in request order. A value that is too large
     /// fails its receipt with `MessageTooLarge`. Each partition takes one commit.
@@ -26,7 +25,7 @@ impl Messages {
         queue: &'a QueueRef,
         mut request: SettleRequest,
         key: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Vec<SettleResult>, Error>> {
+    ) -> BoxFuture<'a, Result<Results, Error>> {
         Box::pin(async move {
             check(&mut request)?;
             check_result_bytes(&request.extras)?;
@@ -38,24 +37,17 @@ impl Messages {
 
     /// Releases messages that no client received, wherever a split has moved them. Errors are ignored: the
     /// visibility timeout then returns the messages.
-    pub(super) async fn release_undelivered(&self, queue: &Queue, mut pending: Vec<Receipt>, lenient: bool) {
-        while let Some(first) = pending.first() {
-            let table = self.router.slots();
-            let route_of = |receipt: &Receipt| table.route(receipt.position.lane.slot());
-            let route = route_of(first);
-            let part: Vec<_>;
-            (part, pending) = pending
-                .into_iter()
-                .partition(|receipt| route_of(receipt) == route);
-            let receipts = part
-                .iter()
-                .map(|receipt| (*receipt, SettleAction::Release))
-                .collect();
-            let release = Apply::new(queue, None, Operation::Settle(Settle { receipts, lenient }));
-            if self.apply_by(route, release).await.is_none() {
-                pending.extend(part);
-            }
-        }
+    pub(super) async fn release_undelivered(&self, queue: &Queue, receipts: Vec<Receipt>, lenient: bool) {
+        let receipts = Vec::from_iter(receipts.into_iter().enumerate());
+        let release = |route, part: Vec<Indexed>| {
+            let receipts = part.iter().map(|(_, it)| (*it, SettleAction::Release)).collect();
+            self.apply_by(
+                route,
+                Apply::new(queue, None, Operation::Settle(Settle { receipts, lenient })),
+            )
+        };
+        let all = vec![Ok(()); receipts.len()];
+        drop(self.apply_to_receipts(&receipts, all, release).await);
     }
 
     async fn settle_in(
@@ -64,7 +56,7 @@ impl Messages {
         request: &SettleRequest,
         extras: &[Extras],
         key: Option<&str>,
-    ) -> Result<Vec<SettleResult>, Error> {
+    ) -> Result<Results, Error> {
         let idempotency = if key.is_some() && extras.iter().any(|it| it.value.is_some()) {
             let values = Vec::from_iter(extras.iter().map(|it| &it.value));
             idempotency(key, ("settle", queue.id), &(request, values))?
@@ -153,7 +145,7 @@ struct Parsed {
     /// The receipts whose value is too large, but whose log is still stored.
     only_logs: Vec<Indexed>,
     /// An error for each item of the request, which the results of `valid` replace.
-    all: Vec<SettleResult>,
+    all: Results,
 }
 
 fn parse(request: &SettleRequest, extras: &[Extras]) -> Parsed {
