@@ -18,7 +18,7 @@ use bincode::serde::BorrowCompat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::zstd::{COMPRESSED_INPUT_BYTES_MAX, compress, decompress};
+pub use self::zstd::{COMPRESSED_INPUT_BYTES_MAX, compress, decompress, is_repetitive};
 pub use catalog::{decode_catalog_entry, encode_catalog_entry};
 pub use checksum::checksum;
 pub(crate) use compressed::LARGE_BLOCK_BYTES_MIN;

@@ -246,6 +246,7 @@ impl Lanes {
         if !encrypts
             && ask.items.len() > 1
             && self.router.feature_level() >= FeatureLevel::RELEASE_0_10
+            && codec::is_repetitive(&ask.block)
             && let Some(block) = codec::compress_block(&ask.block)
         {
             ask.block = block;

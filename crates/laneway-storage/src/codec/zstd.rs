@@ -13,6 +13,12 @@ pub const COMPRESSED_INPUT_BYTES_MAX: usize = 64 << 10;
 /// Shorter input saves too little.
 const INPUT_BYTES_MIN: usize = 1 << 10;
 
+/// A level that only looks for repeats.
+const SAMPLE_LEVEL: i32 = -1;
+
+/// Enough for two messages of a few kilobytes, which may repeat each other.
+const SAMPLE_BYTES: usize = 8 << 10;
+
 const IDLE_CONTEXTS_MAX: usize = 4;
 
 static COMPRESSORS: Mutex<Vec<CCtx<'static>>> = Mutex::new(Vec::new());
@@ -34,10 +40,22 @@ pub fn compress(plain: &[u8]) -> Option<Vec<u8>> {
     if !(INPUT_BYTES_MIN..=COMPRESSED_INPUT_BYTES_MAX).contains(&plain.len()) {
         return None;
     }
+    compress_at(LEVEL, plain).filter(|out| out.len() <= plain.len() - plain.len() / 8)
+}
+
+/// Whether repeats are a quarter of the start of `plain`. Other text, such as base64, shrinks too, but that
+/// costs more CPU than the shorter writes save.
+pub fn is_repetitive(plain: &[u8]) -> bool {
+    let sample = &plain[..plain.len().min(SAMPLE_BYTES)];
+    sample.len() >= INPUT_BYTES_MIN
+        && compress_at(SAMPLE_LEVEL, sample).is_some_and(|out| out.len() <= sample.len() - sample.len() / 4)
+}
+
+fn compress_at(level: i32, plain: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(compress_bound(plain.len()));
-    let compress = |context: &mut CCtx<'_>| context.compress(&mut out, plain, LEVEL);
-    let bytes = with_context(&COMPRESSORS, CCtx::create, compress).ok()?;
-    (bytes <= plain.len() - plain.len() / 8).then_some(out)
+    let compress = |context: &mut CCtx<'_>| context.compress(&mut out, plain, level);
+    with_context(&COMPRESSORS, CCtx::create, compress).ok()?;
+    Some(out)
 }
 
 /// Makes `compressed` at least `bytes` long, with a skippable frame (RFC 8878, 3.1.2).

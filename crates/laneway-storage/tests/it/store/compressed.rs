@@ -4,7 +4,8 @@ use bytes::Bytes;
 use laneway_core::ids::Offset;
 use laneway_storage::check_backlog_bytes;
 use laneway_storage::codec::{
-    BlockSummary, Frame, compress, compress_block, decompress_block, frames, is_compressed, push_frame,
+    BlockSummary, Frame, compress, compress_block, decompress_block, frames, is_compressed, is_repetitive,
+    push_frame,
 };
 use laneway_storage::payload::PayloadOptions;
 use proptest::prelude::*;
@@ -94,6 +95,17 @@ fn frames_that_do_not_shrink_stay_plain_after_those_that_do() {
     assert_eq!(read(&compressed), read(&plain));
     let summary = BlockSummary::of(&compressed);
     assert_eq!((summary.plain_bytes, summary.may_have_ids), (plain.len(), true));
+}
+
+#[test]
+fn random_text_shrinks_but_is_not_repetitive() {
+    let letters = Vec::from_iter(noise(25_600).into_iter().map(|byte| b'0' + byte % 64));
+    let texts = block(letters.chunks(256).map(|text| (String::new(), text.to_vec())));
+    assert!(compress_block(&texts).is_some());
+    assert!(!is_repetitive(&texts));
+    assert!(is_repetitive(&orders(100, |_| String::new())));
+    let twins = block([noise(4_000), noise(4_000)].map(|payload| (String::new(), payload)));
+    assert!(is_repetitive(&twins));
 }
 
 #[test]
