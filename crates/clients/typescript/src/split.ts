@@ -6,6 +6,11 @@ export function isTooLarge(error: unknown): boolean {
   return error instanceof LanewayError && error.status === 413;
 }
 
+/** One job's value, if it is unreadable or too large, makes the broker refuse a whole request. */
+export function mayBeOneItem(error: unknown): boolean {
+  return isTooLarge(error) || (error instanceof LanewayError && error.status === 400);
+}
+
 /** Returns one result for each item. After a 413 it sends the halves in order, and throws only for a single item. */
 export async function sendSplitting<T, R>(
   items: readonly T[],

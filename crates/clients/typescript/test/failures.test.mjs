@@ -73,6 +73,45 @@ test("a proxy's 413 splits the results, and fails only one that is too large alo
   await assert.rejects(tooLarge.result(), { error: /payload_too_large/ });
 });
 
+const REFUSED = { '$serde_json::private::RawValue': '1' };
+
+/** Runs four jobs together, of which the last gets a value that the broker refuses. */
+async function besideRefused(t, name, handler) {
+  const warnings = [];
+  const queue = connect(t, { logger: { warn: (text) => warnings.push(text) } }).messageQueue(name);
+  const job = queue.job('work', (n, job) => handler(n < 3 ? n : REFUSED, job), { maxAttempts: 1 });
+  const handles = await Promise.all(range(4).map((n) => job.send(n)));
+  void queue.jobWorker({ concurrency: 4 }).run();
+  await Promise.allSettled(handles.map((handle) => handle.result()));
+  return { statuses: await Promise.all(handles.map((handle) => handle.status())), warnings };
+}
+
+test('a result that the broker refuses fails only its job', async (t) => {
+  const { statuses } = await besideRefused(t, 'refused-result', (value) => value);
+  assert.deepEqual(
+    statuses.map(({ state, result }) => result ?? state),
+    [0, 1, 2, 'failed'],
+  );
+  assert.match(statuses[3].error, /the broker refused the result: .*a key must not begin/);
+});
+
+for (const carrier of ['outcome', 'renewal']) {
+  test(`progress that the broker refuses with the ${carrier} is dropped, and harms no job`, async (t) => {
+    const probe = connect(t);
+    const { statuses, warnings } = await besideRefused(t, `refused-${carrier}`, async (value, job) => {
+      job.progress(value);
+      if (carrier === 'outcome') return;
+      job.log('renewed');
+      await until(async () => (await probe.job(job.id).status()).log);
+    });
+    assert.deepEqual(
+      statuses.map(({ state, progress }) => [state, progress ?? 'none']),
+      [0, 1, 2, 'none'].map((progress) => ['succeeded', progress]),
+    );
+    assert.match(warnings.join(), /without its latest progress: .*a key must not begin/);
+  });
+}
+
 for (const kind of ['lane', 'standard']) {
   test(`${kind}: a 413 for the acks on a receive does not end the worker`, async (t) => {
     const hasSeveralAcks = ({ body }) => {

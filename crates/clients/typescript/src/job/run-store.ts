@@ -4,7 +4,7 @@ import { nextTurn, sleep } from '../clock.js';
 import { DeadLetter, LanewayError, Postpone, errorOf, lacksRoom, textOf } from '../errors.js';
 import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
-import { isTooLarge, sendSplitting } from '../split.js';
+import { isTooLarge, mayBeOneItem, sendSplitting } from '../split.js';
 import { testMode } from '../testing/switches.js';
 import { type Transport, backoffMs } from '../transport.js';
 import type { NewWait, Routes, WaitOutcome } from '../wire.js';
@@ -286,11 +286,6 @@ async function append(transport: Transport, queue: string, added: readonly strin
   request.bytes += bytes;
   const end = request.items.push(...added);
   return (await request.results).slice(end - added.length, end);
-}
-
-/** One job's value can make the broker refuse a whole request. */
-function mayBeOneItem(error: unknown): boolean {
-  return isTooLarge(error) || (error as LanewayError).status === 400;
 }
 
 async function post(transport: Transport, queue: string, items: readonly string[]): Promise<Results> {

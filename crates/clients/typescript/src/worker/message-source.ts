@@ -1,10 +1,10 @@
 /** Receives from a standard or FIFO message queue. */
 
-import type { LanewayError } from '../errors.js';
+import { type LanewayError, textOf } from '../errors.js';
 import { fromJson } from '../from-json.js';
 import { Delivery } from '../message.js';
 import { remember } from '../remember.js';
-import { isTooLarge, sendSplitting } from '../split.js';
+import { isTooLarge, mayBeOneItem, sendSplitting } from '../split.js';
 import type { Transport } from '../transport.js';
 import type {
   DeliveryLog,
@@ -54,6 +54,7 @@ const REFUSED_STATUSES = [400, 413, 429, 507];
 const PLAIN_RECEIVES_MS = 10_000;
 
 type Release = ReleaseRequest['receipts'][number];
+type Renewal = { delivery: Delivery<string>; progress: string | undefined; log: DeliveryLog | undefined };
 type Sleeper = { item: JobSleep; job: ReceivedJob | undefined };
 
 /** The items of one request, and the index of the batch that each belongs to. */
@@ -211,7 +212,9 @@ export class MessageSource implements Source<string> {
       request: (body: { receipts: T[] }) => Promise<SettleResponse>,
     ): Promise<void> => {
       if (items.receipts.length === 0) return;
-      await sendSplitting(items.receipts, async (part) => (await request({ receipts: [...part] })).results).then(
+      const sendPart = async (part: readonly T[]): Promise<SettleResult[]> =>
+        (await request({ receipts: [...part] })).results;
+      await sendSplitting(items.receipts, sendPart, mayBeOneItem).then(
         (results) => items.judge(verdicts, results),
         (error) => items.judgeAll(verdicts, judge(error)),
       );
@@ -268,10 +271,11 @@ export class MessageSource implements Source<string> {
     );
   }
 
-  /** A job whose result alone is too large for a proxy or the broker fails. */
+  /** A job whose result alone is refused by a proxy or the broker fails. */
   async #ack(deliveries: readonly Delivery<string>[]): Promise<SettleResponse> {
-    const fail = (delivery: Delivery<string>, why: string): Promise<SettleResult> => {
-      const error = `payload_too_large: the result of ${Buffer.byteLength(delivery.result ?? '')} bytes ${why}`;
+    const tooLarge = ({ result = '' }: Delivery<string>, why: string): string =>
+      `payload_too_large: the result of ${Buffer.byteLength(result)} bytes ${why}`;
+    const fail = (delivery: Delivery<string>, error: string): Promise<SettleResult> => {
       delivery.onAck?.(false);
       return this.#failRefused(
         delivery.job,
@@ -287,13 +291,17 @@ export class MessageSource implements Source<string> {
       });
       for (const [at, delivery] of deliveries.entries()) {
         const error = results[at]?.error;
-        if (error?.code === 'payload_too_large') results[at] = await fail(delivery, `was refused: ${error.message}`);
+        if (error?.code === 'payload_too_large')
+          results[at] = await fail(delivery, tooLarge(delivery, `was refused: ${error.message}`));
       }
       return { results };
     } catch (thrown) {
       const [delivery] = deliveries;
-      if (!isTooLarge(thrown) || deliveries.length > 1 || delivery?.result === undefined) throw thrown;
-      return { results: [await fail(delivery, 'got HTTP status 413')] };
+      if (!mayBeOneItem(thrown) || deliveries.length > 1 || delivery?.result === undefined) throw thrown;
+      const error = isTooLarge(thrown)
+        ? tooLarge(delivery, 'got HTTP status 413')
+        : `the broker refused the result: ${textOf(thrown)}`;
+      return { results: [await fail(delivery, error)] };
     }
   }
 
@@ -333,17 +341,31 @@ export class MessageSource implements Source<string> {
 
   #extend(deliveries: readonly Delivery<string>[], node?: number): Promise<SettleResult[]> {
     const renewals = deliveries.map((delivery) => ({
-      json: this.#renewal(delivery),
+      delivery,
+      progress: delivery.progress,
       log: hasNewLines(delivery) ? logOf(delivery) : undefined,
     }));
-    return sendSplitting(renewals, (part) => {
-      const hasLogs = part.some(({ log }) => log);
-      return sendWithLogs(hasLogs, async (withLogs) => {
-        const body = receiptsBody(part.map(({ json, log }) => (withLogs ? withLog(json, log) : json)));
+    return sendSplitting(renewals, (part) => this.#sendRenewals(part, node), mayBeOneItem);
+  }
+
+  /** Progress that is refused alone is dropped, because it must not cost its job the lease. */
+  async #sendRenewals(renewals: readonly Renewal[], node: number | undefined): Promise<SettleResult[]> {
+    try {
+      const hasLogs = renewals.some(({ log }) => log);
+      return await sendWithLogs(hasLogs, async (withLogs) => {
+        const body = receiptsBody(
+          renewals.map((each) => withLog(this.#renewal(each), withLogs ? each.log : undefined)),
+        );
         const request = { parameter: this.queue, body, node, headers: this.identity };
         return (await this.#transport.request('POST /v1/queues/{id}/visibility', request)).results;
       });
-    });
+    } catch (error) {
+      const [renewal] = renewals;
+      if (!mayBeOneItem(error) || renewals.length > 1 || renewal?.progress === undefined) throw error;
+      const job = `queue ${JSON.stringify(this.queue)}: job ${renewal.delivery.job?.id}`;
+      this.#transport.warn(`${job} runs on without its latest progress: ${textOf(error)}`);
+      return this.#sendRenewals([{ ...renewal, progress: undefined }], node);
+    }
   }
 
   /** The response to a nack does not say whether it made a dead letter. */
@@ -368,7 +390,7 @@ export class MessageSource implements Source<string> {
   }
 
   /** Returns JSON text, because parsing the progress would round its large integers. */
-  #renewal({ receipt, progress }: Delivery<string>): string {
+  #renewal({ delivery: { receipt }, progress }: Renewal): string {
     const json = JSON.stringify({ receipt, visibilityTimeout: this.leaseMs / 1000 } satisfies VisibilityChange);
     return progress === undefined ? json : `${json.slice(0, -1)},"progress":${progress}}`;
   }
