@@ -23,7 +23,7 @@ use super::details::Details;
 use super::fate::{Delay, Settlement};
 use super::log::{Entry, Log, line_bytes, may_refuse_logs};
 use super::message::{Content, Lease};
-use super::split::in_parts;
+use super::split::{in_parts, in_parts_after};
 use super::store::Store;
 use super::{SECONDS_MAX, Worker};
 use crate::failover::unique_id;
@@ -163,7 +163,7 @@ impl Worker {
         Ok(verdicts_by_ack(acks, verdicts))
     }
 
-    /// Fails a job whose result alone is too large for a proxy or the broker.
+    /// Fails a job whose result alone is refused by a proxy or the broker.
     async fn ack_with_results(&self, client: &Client, acks: &[JobAck]) -> Result<Vec<Verdict>, LanewayError> {
         let bytes = |ack: &JobAck| {
             let lines = ack.log.iter().flat_map(|log| &log.lines);
@@ -172,20 +172,23 @@ impl Worker {
         let largest = acks.iter().map(bytes).max();
         let mut verdicts = Vec::new();
         for part in acks.chunks((RESULTS_BYTES_MAX / largest.unwrap_or(1)).max(1)) {
-            verdicts.extend(self.settle(client, "ack", part).await?);
+            let may_be_one_result = |error: &LanewayError| matches!(error.status(), Some(400 | 413));
+            let send = |part| self.settle_whole(client, "ack", part);
+            verdicts.extend(in_parts_after(may_be_one_result, part, send).await?);
         }
         for (ack, verdict) in acks.iter().zip(&verdicts) {
             let error = match verdict {
-                Err(error) if error.is_too_large() => "the result was rejected with status 413".to_owned(),
-                Err(error) if error.code() == "payload_too_large" => error.to_string(),
+                Err(error) if error.is_too_large() => {
+                    "payload_too_large: the result was rejected with status 413".to_owned()
+                }
+                Err(error) if error.code() == "payload_too_large" => format!("payload_too_large: {error}"),
+                Err(error) if error.status() == Some(400) && ack.result.is_some() => {
+                    format!("the broker refused the result: {error}")
+                }
                 _ => continue,
             };
-            self.fail_refused(
-                client,
-                item_of(&ack.receipt, ack.log.clone(), ack.charge),
-                format!("payload_too_large: {error}"),
-            )
-            .await?;
+            self.fail_refused(client, item_of(&ack.receipt, ack.log.clone(), ack.charge), error)
+                .await?;
         }
         Ok(verdicts)
     }

@@ -9,7 +9,7 @@ use laneway_client::wire::workflows::{self, JobState, OnFailure, StepState, When
 use laneway_client::{Client, Cluster, Failure, Job, JobError, JobHandle, NewMessage, Step};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Barrier, Notify, mpsc, oneshot};
 use tokio::time::sleep;
 
 use crate::broker::WAIT_MAX;
@@ -339,4 +339,27 @@ async fn ctl_finds_and_cancels_a_parked_workflow() {
     let page = ctl.json("workflow list --limit 1");
     let next = format!("workflow list --cursor {}", page["nextCursor"].as_str().unwrap());
     assert_eq!(ctl.json(&next)["workflows"][0]["id"], id);
+}
+
+#[tokio::test]
+async fn unreadable_result_fails_only_its_own_job() {
+    let (_dir, _broker, _, cluster) = start().await;
+    let queue = cluster.message_queue("q");
+    let job = queue.job::<String, Value>("keyed").max_attempts(1);
+    let refused = job.send(&"$serde_json::private::X".to_owned()).await.unwrap();
+    let healthy = job.send(&"plain".to_owned()).await.unwrap();
+    let together = Arc::new(Barrier::new(2));
+    let worker = queue.worker().concurrency(2).job(&job, move |_, key: String| {
+        let together = Arc::clone(&together);
+        async move {
+            together.wait().await;
+            Ok(json!({key: 1}))
+        }
+    });
+    working(worker, async {
+        assert_eq!(healthy.result().await.unwrap(), json!({"plain": 1}));
+        let error = refused.result().await.unwrap_err().to_string();
+        assert!(error.contains("the broker refused the result"), "{error}");
+    })
+    .await;
 }
