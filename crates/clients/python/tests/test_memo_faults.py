@@ -193,6 +193,7 @@ def test_a_program_may_replace_a_jobs_log(run):
 
     work(job := laneway.Job())
     assert job.emitted == ["sky"] and text_of(run(work)) == "sky"
+    assert laneway._jobs.log.running_log.get() is None
 
 
 def test_a_replay_after_the_cure_does_not_repeat_the_call(client, name):

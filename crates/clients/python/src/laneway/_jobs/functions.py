@@ -478,7 +478,8 @@ class Declared(Generic[P]):
     def _running(self, job: BaseJob[Any], message: Message) -> Iterator[None]:
         """Directs `JobLogHandler` to the job, and notes an error that is not to be retried."""
         outer, outer_hook = running_log.get(), before_call.get()
-        running_log.set(job.log)
+        log = job.log
+        running_log.set(log)
         before_call.set(message._attempt.before_call)
         try:
             yield
@@ -493,7 +494,7 @@ class Declared(Generic[P]):
             raise
         finally:
             # A token would be refused if the garbage collector closes an abandoned coroutine.
-            if running_log.get() == job.log:
+            if running_log.get() == log:
                 running_log.set(outer)
                 before_call.set(outer_hook)
 
