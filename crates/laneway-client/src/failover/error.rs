@@ -63,6 +63,11 @@ impl LanewayError {
         self.status == Some(413)
     }
 
+    /// Whether the request's content was refused, which one of its items may have caused.
+    pub(crate) fn is_bad_content(&self) -> bool {
+        matches!(self.status, Some(400 | 413))
+    }
+
     /// Whether the node responded that it takes no writes.
     pub(super) fn is_node_degraded(&self) -> bool {
         self.is_disk_full() || is_other_site(&self.code)

@@ -244,8 +244,7 @@ impl Batch {
 /// a quota. An earlier attempt with invalid content stored nothing either, but in the other cases it may
 /// have.
 fn may_blame_one_message(error: &LanewayError) -> bool {
-    matches!(error.status(), Some(400 | 413))
-        || matches!(error.code(), "conflict" | "limit_reached") && !error.outcome_unknown()
+    error.is_bad_content() || matches!(error.code(), "conflict" | "limit_reached") && !error.outcome_unknown()
 }
 
 /// The fields of a push's result that a producer needs.

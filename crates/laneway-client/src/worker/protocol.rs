@@ -172,9 +172,8 @@ impl Worker {
         let largest = acks.iter().map(bytes).max();
         let mut verdicts = Vec::new();
         for part in acks.chunks((RESULTS_BYTES_MAX / largest.unwrap_or(1)).max(1)) {
-            let may_be_one_result = |error: &LanewayError| matches!(error.status(), Some(400 | 413));
             let send = |part| self.settle_whole(client, "ack", part);
-            verdicts.extend(in_parts_after(may_be_one_result, part, send).await?);
+            verdicts.extend(in_parts_after(LanewayError::is_bad_content, part, send).await?);
         }
         for (ack, verdict) in acks.iter().zip(&verdicts) {
             let error = match verdict {
@@ -309,7 +308,7 @@ impl Worker {
             details.add_to(&mut detailed);
             match self.settle_whole(client, verb, &[detailed]).await {
                 // A proxy may refuse a stack trace, and the failure must be reported all the same.
-                Err(error) if matches!(error.status(), Some(400 | 413)) => {}
+                Err(error) if error.is_bad_content() => {}
                 result => return result,
             }
         }

@@ -437,7 +437,7 @@ async fn retry_acks(worker: Arc<Worker>, acks: Vec<Ack>, error: LanewayError) ->
     // Acks that made a receive too large are split when they go alone. If the rest of a receive was invalid,
     // they may still succeed.
     let is_for_logs = may_refuse_logs(&error) && lock().iter().any(Ack::has_logs);
-    let failed = Some(error).filter(|error| !is_for_logs && !matches!(error.status(), Some(400 | 413)));
+    let failed = Some(error).filter(|error| !is_for_logs && !error.is_bad_content());
     worker.queue.cluster.retry(failed, None, attempt).await?;
     Ok(Event::Settled)
 }

@@ -295,7 +295,7 @@ impl Store {
                 Failure::Postpone(Duration::ZERO)
             }
             // Another attempt would meet the same limit, or have its value refused again.
-            code if code == "payload_too_large" || matches!(error.status(), Some(400 | 413)) => {
+            code if code == "payload_too_large" || error.is_bad_content() => {
                 Failure::DeadLetter(error.to_string())
             }
             _ => error.into(),
