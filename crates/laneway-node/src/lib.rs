@@ -93,7 +93,7 @@ pub use laneway_replica::seams::Seams;
 pub use laneway_replica::seams::{OpenRows, OpenWal, WalDriver};
 pub use laneway_replica::spans;
 pub use laneway_storage::TooNew;
-pub use laneway_storage::codec::{COMPRESSED_INPUT_BYTES_MAX, compress, decompress};
+pub use laneway_storage::codec::{COMPRESSED_INPUT_BYTES_MAX, compress, decompress, is_repetitive};
 #[cfg(feature = "failpoints")]
 pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};
 pub use laneway_storage::{Buffer, release_free_pages};

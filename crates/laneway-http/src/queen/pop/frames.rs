@@ -16,7 +16,9 @@
 
 use bytes::{BufMut, Bytes};
 use laneway_core::ids::LeaseId;
-use laneway_node::{COMPRESSED_INPUT_BYTES_MAX, Conflation, PoppedLane, PoppedMessage, compress};
+use laneway_node::{
+    COMPRESSED_INPUT_BYTES_MAX, Conflation, PoppedLane, PoppedMessage, compress, is_repetitive,
+};
 
 use super::encode::{INLINE_BYTES_MAX, own_keys};
 
@@ -118,7 +120,10 @@ impl Writer {
         for message in record {
             self.message(message, true);
         }
-        if let Some(zstd) = compress(&self.bytes[start..]) {
+        let plain = &self.bytes[start..];
+        if is_repetitive(plain)
+            && let Some(zstd) = compress(plain)
+        {
             self.bytes.truncate(codec_at);
             self.bytes.put_u8(ZSTD);
             self.bytes.put_u32_le(length(zstd.len()));
