@@ -13,8 +13,8 @@ pub const LOCK_NAMESPACE: &str = "queen-locks";
 /// Clients name the permits of the lock namespace `a` as the KV namespace `queen-locks.a`.
 const NAMED_LOCKS: &str = "queen-locks.";
 
-/// Their scope is `queen-locks/a`. Before feature level 10, keys of `queen-locks.a` were plain entries, with
-/// another slot and clock.
+/// Their scope is `queen-locks/a`, because `queen-locks.a` also has plain entries, with another slot and
+/// clock.
 const NAMED_LOCKS_SCOPE: &str = "queen-locks/";
 
 /// The KV namespace that clients know a scope by.
@@ -72,12 +72,19 @@ impl Key {
         Self::new(Kind::Kv, self.scope(), &format!("{}#{number}", self.lock().0))
     }
 
-    /// The key that a client means by a KV namespace and a name.
+    /// The key that a client means by a KV namespace and a name. In `queen-locks.a`, only a name of the form
+    /// `LOCK#NUMBER` means a permit.
     pub fn kv(namespace: &str, name: &str) -> Self {
-        match namespace.strip_prefix(NAMED_LOCKS) {
-            Some(locks) => Self::new(Kind::Kv, &[NAMED_LOCKS_SCOPE, locks].concat(), name),
-            None => Self::new(Kind::Kv, namespace, name),
-        }
+        let key = Self::new(Kind::Kv, namespace, name);
+        let permit = key.among_permits().filter(|it| it.lock().1.is_some());
+        permit.unwrap_or(key)
+    }
+
+    /// For a plain key or prefix of `queen-locks.a`, the same name in the scope of that namespace's permits.
+    pub fn among_permits(&self) -> Option<Self> {
+        let kind = Kind::Kv.prefix();
+        let rest = self.0.strip_prefix(kind)?.strip_prefix(NAMED_LOCKS)?;
+        Some(Self([kind, NAMED_LOCKS_SCOPE, rest].concat().into()))
     }
 
     pub fn as_str(&self) -> &str {

@@ -156,6 +156,25 @@ impl<'a> StateStore<'a> {
         })
     }
 
+    /// As [`Self::list`], for a KV namespace as clients see it, which may also have the permits of locks.
+    pub fn list_keys(
+        self,
+        prefix: Key,
+        after: Option<&str>,
+        limit: usize,
+        fetch: Fetch,
+    ) -> Response<'a, Listing<Found>> {
+        let Some(permits) = prefix.among_permits() else {
+            return self.list(prefix, after, limit, fetch);
+        };
+        let [permits, plain] = [permits, prefix].map(|prefix| self.list(prefix, after, limit, fetch));
+        Box::pin(async move {
+            let mut page = Listing::merge(vec![permits.await?, plain.await?], limit, |_, _| {});
+            page.truncate_to_bytes(PAGE_BYTES);
+            Ok(page)
+        })
+    }
+
     /// The namespaces, or the queues that have timers.
     pub fn scopes(self, kind: Kind, after: Option<&str>, limit: usize) -> Response<'a, Listing<Scope>> {
         let after = after.max((kind == Kind::Kv).then_some(SCHEDULES_NAMESPACE));

@@ -256,7 +256,7 @@ fn validate(operation: &[u8]) -> Result<LockOp, ApiError> {
     };
     Ok(LockOp {
         op,
-        key: Key::kv(&kv_namespace(operation)?, name).with_number(number),
+        key: Key::kv(&kv_namespace(operation)?, &format!("{name}#0")).with_number(number),
         action,
     })
 }

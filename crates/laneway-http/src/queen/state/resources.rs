@@ -77,11 +77,11 @@ pub(crate) async fn keys(gateway: Gateway, request: Request) -> Result<Response,
         limit,
         fetch,
     } = Prefix::of(given)?;
-    gateway.principal().check_queue(&namespace_of(prefix.scope()))?;
+    gateway.principal().check_queue(prefix.scope())?;
     let listing = gateway
         .node
         .state()
-        .list(prefix, after.as_deref(), limit, fetch)
+        .list_keys(prefix, after.as_deref(), limit, fetch)
         .await?;
     Ok(json::response(
         StatusCode::OK,

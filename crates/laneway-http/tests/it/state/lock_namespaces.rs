@@ -3,7 +3,7 @@
 use laneway_node::FeatureLevel;
 use serde_json::{Value, json};
 
-use super::{column, with};
+use super::{column, put, with};
 use crate::broker::Broker;
 
 fn acquire(namespace: Value) -> Value {
@@ -84,8 +84,42 @@ async fn a_namespace_needs_the_new_level() {
         .await
         .expect(409);
     assert!(refused.body.contains("finalize"), "{refused:?}");
+    let plain = with(&put("job", json!(1)), &json!({"ns": "queen-locks.a"}));
+    broker.call("kv", json!([plain])).await;
+    assert_eq!(
+        broker.get("/api/v1/kv/queen-locks.a/job").await.json()["value"],
+        1
+    );
     assert_eq!(
         broker.call("locks", json!([acquire(json!(""))])).await[0]["acquired"],
         true
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn plain_keys_stay_reachable_beside_the_permits_of_their_namespace() {
+    let broker = Broker::start().await;
+    let kv = async |operation: Value| {
+        let operation = with(&operation, &json!({"ns": "queen-locks.a"}));
+        broker.call("kv", json!([operation])).await[0].take()
+    };
+    for key in ["job", "job#x", "jobs"] {
+        kv(json!({"op": "put", "key": key, "value": key, "forever": true})).await;
+    }
+    let permit = broker.call("locks", json!([acquire(json!("a"))])).await[0].take();
+    assert_eq!(permit["acquired"], true);
+
+    let mut after = Value::Null;
+    for keys in [["job", "job#0"], ["job#x", "jobs"]] {
+        let mut page = kv(json!({"op": "getPrefix", "prefix": "j", "limit": 2, "after": after})).await;
+        assert_eq!(column(&page["rows"], "key"), json!(keys));
+        after = page["nextAfter"].take();
+    }
+    for key in ["job", "job#x", "jobs"] {
+        assert_eq!(kv(json!({"op": "get", "key": key})).await["value"], key);
+        assert_eq!(kv(json!({"op": "delete", "key": key})).await["applied"], true);
+    }
+    let left = broker.get("/api/v1/resources/kv/list?ns=queen-locks.a").await;
+    assert_eq!(column(&left.json()["rows"], "key"), json!(["job#0"]));
+    assert_eq!(kv(permit["guard"].clone()).await["applied"], true);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use laneway_core::command::Block;
-use laneway_core::state::{Action, Decimal, Key, NewValue, Operation, namespace_of};
+use laneway_core::state::{Action, Decimal, Key, Kind, NewValue, Operation};
 use laneway_node::access::{Denied, Permission, Principal};
 use laneway_node::transactions::{Fetch, StateOp, StateRequest};
 use laneway_wire::state::*;
@@ -69,7 +69,7 @@ impl Prefix {
             )?;
         }
         Ok(Self {
-            prefix: Key::kv(namespace(&given)?, prefix),
+            prefix: Key::new(Kind::Kv, namespace(&given)?, prefix),
             limit: page_limit(given.limit),
             fetch: if given.keys_only == Some(true) {
                 Fetch::Nothing
@@ -205,7 +205,7 @@ impl KvCall {
             check_key(caller, key)?;
         }
         self.steps.iter().try_for_each(|(_, step)| match step {
-            Step::Prefix(Prefix { prefix, .. }) => caller.check_queue(&namespace_of(prefix.scope())),
+            Step::Prefix(Prefix { prefix, .. }) => caller.check_queue(prefix.scope()),
             Step::One(..) | Step::Many(..) => Ok(()),
         })
     }

@@ -194,7 +194,7 @@ async fn list(gateway: &Gateway, given: &Prefix, room: &mut u64) -> Result<KvRes
     let listing = gateway
         .node
         .state()
-        .list(given.prefix.clone(), given.after.as_deref(), limit, given.fetch)
+        .list_keys(given.prefix.clone(), given.after.as_deref(), limit, given.fetch)
         .await?;
     *room = room.saturating_sub(listing.rows.iter().map(|(_, found)| found.bytes()).sum());
     let page = page(listing, |(_, found)| row(&found, given.fetch))?;
