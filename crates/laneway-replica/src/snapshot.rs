@@ -5,7 +5,7 @@
 //! released when it is idle or the disk is low. See `docs/internals/snapshots.md`.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -108,6 +108,8 @@ pub(crate) struct SnapshotHub {
     outgoing: Mutex<HashMap<PartitionId, Outgoing>>,
     /// When this node, as leader, first refused to send a snapshot because of damaged files.
     damaged: Mutex<HashMap<PartitionId, Instant>>,
+    /// Directories that could not be deleted, and that a wipe must not leave behind.
+    undeleted: Mutex<Vec<PathBuf>>,
 }
 
 #[derive(Debug, Default)]
@@ -153,12 +155,6 @@ impl HeldSnapshot {
     fn is_expired(&self) -> bool {
         let expires_at = *self.expires_at.lock();
         Instant::now() >= expires_at || self.made.elapsed() > AGE_MAX
-    }
-
-    fn remove(&self, partition: PartitionId) {
-        if let Err(error) = self.snapshot.remove() {
-            tracing::warn!(%partition, %error, "could not remove a snapshot that was sent");
-        }
     }
 }
 
@@ -239,12 +235,30 @@ impl SnapshotHub {
         }
         for (partition, held) in due {
             tracing::info!(%partition, index = held.index(), "released an outgoing snapshot");
-            // A wipe takes a snapshot's files for gone once it is not held.
-            held.remove(partition);
+            // A wipe takes a snapshot for deleted or noted once it is not held.
+            if let Err(error) = held.snapshot.remove() {
+                self.note_undeleted(held.snapshot.dir(), &error);
+            }
             if let Some(state) = self.outgoing.lock().get_mut(&partition) {
                 state.held.retain(|other| !Arc::ptr_eq(other, &held));
             }
         }
+    }
+
+    pub(crate) fn note_undeleted(&self, dir: &Path, error: &dyn std::error::Error) {
+        tracing::warn!(dir = %dir.display(), %error, "could not remove an outgoing snapshot");
+        self.undeleted.lock().push(dir.to_owned());
+    }
+
+    /// Tries again to delete the noted directories. Blocking.
+    pub(crate) fn remove_undeleted(&self, vfs: &dyn Vfs) -> Result<(), String> {
+        let dirs = self.undeleted.lock().clone();
+        for dir in dirs {
+            vfs.remove_dir_all(&dir)
+                .map_err(|error| format!("{} could not be deleted: {error}", dir.display()))?;
+            self.undeleted.lock().retain(|other| *other != dir);
+        }
+        Ok(())
     }
 
     /// Holds a snapshot that an earlier process left, so that its receiver can resume. Deletes it instead if
@@ -253,7 +267,7 @@ impl SnapshotHub {
         &self,
         vfs: &Arc<dyn Vfs>,
         wal: &Wal,
-        base: &std::path::Path,
+        base: &Path,
         partition: PartitionId,
     ) -> Result<(), FileError> {
         let purged = wal.purged(partition).map(|(index, ..)| index);
@@ -317,7 +331,7 @@ impl SnapshotHub {
         if sealed.is_err()
             && let Err(error) = vfs.remove_dir_all(&made.dir)
         {
-            tracing::debug!(%error, "could not remove a snapshot that is not sent");
+            self.note_undeleted(&made.dir, &error);
         }
         sealed
     }

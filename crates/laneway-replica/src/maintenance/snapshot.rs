@@ -49,7 +49,7 @@ impl Maintainer {
             }),
             Err(error) => {
                 if let Err(error) = vfs.remove_dir_all(&dir) {
-                    tracing::debug!(%error, "could not remove a half-made snapshot");
+                    self.snapshots().note_undeleted(&dir, &error);
                 }
                 Err(error.to_string())
             }

@@ -9,6 +9,7 @@ use futures_util::future::try_join_all;
 use laneway_core::ids::PartitionId;
 use laneway_core::state::value_lane;
 use laneway_raft::run_blocking;
+use laneway_storage::checkpoint::CheckpointStore;
 use laneway_storage::payload::PayloadWipe;
 use laneway_storage::snapshot::{Generation, SnapshotOffer};
 use tokio::time::{Instant, sleep};
@@ -113,13 +114,15 @@ impl Replicas {
         if self.blocking(move || wal.has_retired_files()).await? {
             return Err(unfinished("a log segment could not be deleted; restart the node"));
         }
-        self.remove_old_downloads().await?;
+        let (snapshots, vfs) = (Arc::clone(&self.context.snapshots), Arc::clone(&self.vfs));
+        self.blocking(move || snapshots.remove_undeleted(&*vfs)).await?;
+        self.remove_old_files().await?;
         unchanged(true)?;
         Ok(openings)
     }
 
-    /// Removes the partial snapshots that the replicas have overtaken by their logs.
-    async fn remove_old_downloads(&self) -> Result<(), RequestError> {
+    /// Removes the partial snapshots that the replicas have overtaken by their logs, and any old checkpoint.
+    async fn remove_old_files(&self) -> Result<(), RequestError> {
         let cut = |it: &Common<'_>| it.checkpoint_index.load(Ordering::Acquire);
         for (id, disk, cut) in self.each_replica(|it| (it.id, Arc::clone(&it.link.disk), cut(&it))) {
             let (vfs, lock) = (Arc::clone(&self.vfs), disk.lock().await);
@@ -133,10 +136,11 @@ impl Replicas {
             let settle = move || {
                 let (_lock, mut generation) = (lock, Generation::find(&*vfs, &base)?);
                 // Only the opening of the replica may finish a switch, because it must restart the log first.
-                match generation.restart {
-                    None => generation.settle(&vfs, Some(cut)),
-                    Some(_) => Ok(()),
+                if generation.restart.is_none() {
+                    generation.settle(&vfs, Some(cut))?;
                 }
+                // A checkpoint only logs a failure to delete its predecessor. Opening deletes it or fails.
+                CheckpointStore::open(vfs, generation.dir, id).map(drop)
             };
             self.blocking(settle).await?;
         }

@@ -116,6 +116,12 @@ impl OutgoingSnapshot {
         })
     }
 
+    /// The directory that holds its files.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// The list of its files.
     #[must_use]
     pub fn offer(&self) -> &SnapshotOffer {

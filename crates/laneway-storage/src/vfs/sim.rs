@@ -140,6 +140,19 @@ impl SimVfs {
         self.lock().is_out_of_inodes = is_out;
     }
 
+    /// While set, deleting a file or directory whose name contains this text fails.
+    pub fn set_undeletable(&self, text: Option<&'static str>) {
+        self.lock().undeletable = text;
+    }
+
+    fn check_deletable(&self, path: &Path) -> io::Result<()> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if self.lock().undeletable.is_some_and(|text| name.contains(text)) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        Ok(())
+    }
+
     /// Bytes of all files.
     pub fn used_bytes(&self) -> u64 {
         self.lock().used_bytes()
@@ -288,6 +301,7 @@ impl Vfs for SimVfs {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        self.check_deletable(path)?;
         let mut state = self.lock();
         let power_fails = state.begin_operation()?;
         if !state.names.contains_key(path) {
@@ -298,6 +312,7 @@ impl Vfs for SimVfs {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.check_deletable(path)?;
         let mut state = self.lock();
         let power_fails = state.begin_operation()?;
         if state.names.contains_key(path) {

@@ -223,6 +223,25 @@ async fn wipe_waits_on_a_full_disk_and_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wipe_is_unfinished_while_an_old_checkpoint_or_snapshot_cannot_be_deleted() {
+    for name in [".checkpoint", "outgoing-"] {
+        let cluster = TestCluster::start_of(1, tune).await;
+        let (broker, disk) = (Broker::serve(cluster.node(0)).await, &cluster.disks[0]);
+        let data = Box::pin(Data::store(&broker)).await;
+        download(broker.node.backup().await.unwrap()).await;
+        data.delete(&broker).await;
+        disk.set_undeletable(Some(name));
+        // Long enough for the backup's snapshots to expire.
+        let waiting = broker.node.wipe_deleted(Duration::from_secs(150)).await.unwrap();
+        assert_eq!(waiting.pending, [1], "{name}");
+
+        disk.set_undeletable(None);
+        assert!(status(&broker.node).await.is_done(), "{name}");
+        assert_wiped(&cluster, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn backup_holds_nothing_that_was_deleted_before_it_began() {
     let cluster = TestCluster::start_of(3, tune).await;
     let broker = Broker::serve(cluster.node(0)).await;

@@ -31,6 +31,7 @@ pub(super) struct State {
     pub(super) read_bytes: u64,
     pub(super) disk_bytes: Option<u64>,
     pub(super) is_out_of_inodes: bool,
+    pub(super) undeletable: Option<&'static str>,
     pub(super) nonces: u64,
 }
 
