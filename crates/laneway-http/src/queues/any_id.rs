@@ -1,8 +1,9 @@
 //! A job's id in place of its message's.
 
+use laneway_core::messages::Position;
 use laneway_core::messages::jobs::JobRef;
 use laneway_node::ErrorClass;
-use laneway_node::messages::MessageId;
+use laneway_node::messages::{JobStatus, MessageId};
 
 use crate::error::ApiError;
 use crate::queues::call::Call;
@@ -35,11 +36,29 @@ impl AnyId {
             return Ok(Some(found));
         }
         let Some(job) = self.job else { return Ok(None) };
-        let (project, never) = (call.caller().project(), Box::pin(std::future::pending()));
-        match call.jobs().job(project, job, 0, never).await {
-            Ok(status) => find(status.job.record.message).await,
-            Err(error) if error.class == ErrorClass::NotFound => Ok(None),
-            Err(error) => Err(error.into()),
+        match status(call, job).await? {
+            Some(status) => find(status.job.record.message).await,
+            None => Ok(None),
         }
+    }
+}
+
+/// Fails if the message is that of a job which the caller may not cancel by the job's id.
+pub(super) async fn check_job_owner(call: &Call, message: Position) -> Result<(), ApiError> {
+    if let Some(job) = call.jobs().job_label(message).await?.id
+        && let Some(status) = status(call, job).await?
+    {
+        let record = &status.job.record;
+        let caller = call.caller().on_queues([&*record.queue_name]);
+        caller.check_owner(record.spec().and_then(|spec| spec.owner))?;
+    }
+    Ok(())
+}
+
+async fn status(call: &Call, job: JobRef) -> Result<Option<JobStatus>, ApiError> {
+    let (project, never) = (call.caller().project(), Box::pin(std::future::pending()));
+    match call.jobs().job(project, job, 0, never).await {
+        Err(error) if error.class == ErrorClass::NotFound => Ok(None),
+        status => Ok(Some(status?)),
     }
 }

@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use laneway_core::messages::Position;
 use laneway_core::messages::controls::{Due, NOT_DUE, Unchanged};
 use laneway_node::access::Permission;
 use laneway_node::messages::{
@@ -18,7 +19,7 @@ use super::call::{Call, NoFields};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
-use crate::queues::any_id::AnyId;
+use crate::queues::any_id::{AnyId, check_job_owner};
 use crate::sending::{check_chosen_ids, due, new_message};
 use crate::{json, stamp};
 
@@ -127,8 +128,18 @@ async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), 
         may_purge = call.caller().on_queues([&*found.name]).check(Permission::Purge);
     }
     let (queue, is_purger) = (&queue, may_purge.is_ok());
+    let may_change_any = is_purger || call.caller().check(Permission::Peek).is_ok();
+    let allow = move |position: Position| async move {
+        if may_change_any {
+            return Ok(());
+        }
+        Box::pin(check_job_owner(call, position)).await
+    };
     let change = id.find(call, |id| async move {
-        let changed = Box::pin(call.messages().change_message(queue, id, due, is_purger)).await?;
+        let change = call
+            .messages()
+            .change_message_if(queue, id, due, is_purger, allow);
+        let changed = Box::pin(change).await?;
         Ok((changed != Err(Unchanged::Gone)).then(|| changed.map(|due| (id, due))))
     });
     let changed = Box::pin(change).await?.unwrap_or(Err(Unchanged::Gone));

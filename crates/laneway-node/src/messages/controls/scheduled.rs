@@ -166,15 +166,32 @@ impl Messages {
         due: Option<Due>,
         deletes_dead_letter: bool,
     ) -> Result<Result<WallTime, Unchanged>, Error> {
+        let allow = |_| std::future::ready(Ok(()));
+        self.change_message_if(queue, id, due, deletes_dead_letter, allow)
+            .await
+    }
+
+    /// As [`Self::change_message`], unless `allow` fails. It gets the very position that is then changed,
+    /// because the message can move.
+    pub async fn change_message_if<E: From<Error>, F: Future<Output = Result<(), E>>>(
+        &self,
+        queue: &QueueRef,
+        id: MessageId,
+        due: Option<Due>,
+        deletes_dead_letter: bool,
+        allow: impl Fn(Position) -> F,
+    ) -> Result<Result<WallTime, Unchanged>, E> {
         due.map_or(Ok(()), |due| self.check_due(due))?;
         let queue = self.queue(queue).await?;
         self.compare_clocks(&[due], |due| *due).await;
         let due = due.map(|due| self.in_cluster_time(due));
         let has_moved = self.may_hold_moved(&queue);
         for _ in 0..SEARCHES_MAX {
-            let Some(position) = Box::pin(self.locate(queue.queue_id(), id, has_moved)).await? else {
+            let found = Box::pin(self.locate(queue.queue_id(), id, has_moved)).await;
+            let Some(position) = found.map_err(Error::from)? else {
                 break;
             };
+            allow(position).await?;
             let change = ChangeMessage {
                 queue: queue.queue_id(),
                 version: queue.version,
@@ -182,10 +199,11 @@ impl Messages {
                 due,
                 deletes_dead_letter,
             };
-            match Box::pin(self.router.at_slot(position.lane.slot(), change)).await? {
+            let reply = Box::pin(self.router.at_slot(position.lane.slot(), change)).await;
+            match reply.map_err(Error::from)? {
                 MessageReply::Changed(results) if results == [Err(Unchanged::Gone)] => {}
                 MessageReply::Changed(results) if results.len() == 1 => return Ok(results[0]),
-                other => return Err(Error::of_reply(&other)),
+                other => return Err(Error::of_reply(&other).into()),
             }
         }
         Ok(Err(Unchanged::Gone))

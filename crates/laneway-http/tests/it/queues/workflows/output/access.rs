@@ -90,6 +90,33 @@ async fn send_by(broker: &Broker, headers: &str, route: &str, (field, value): (&
 }
 
 #[tokio::test(start_paused = true)]
+async fn message_of_a_job_with_a_unique_key_is_changed_only_by_those_who_may_cancel_the_job() {
+    let (broker, operator) = &start().await;
+    let [sender, other] = &two_senders(broker).await;
+    let (later, nothing) = (json!({"delay": "2h"}), json!({}));
+    let job = json!({"messages": [{"body": "{}", "keep": 600, "uniqueKey": "k", "delay": "1h"}]});
+    for (field, allowed) in [("jobId", sender), ("messageId", sender), ("messageId", operator)] {
+        let sent = call_with(broker, sender, "POST /q/messages", job.clone())
+            .await
+            .json();
+        let id = sent["messages"][0][field].as_str().unwrap();
+        for (method, body, status) in [("PATCH", &later, 200), ("DELETE", &nothing, 204)] {
+            let line = format!("{method} /v1/queues/q/messages/{id}");
+            request(broker, other, &line, body).await.expect(403);
+            request(broker, allowed, &line, body).await.expect(status);
+        }
+    }
+    for message in [json!({"body": "{}", "keep": 600}), json!({"body": "plain"})] {
+        let sent = call_with(broker, sender, "POST /q/messages", json!({"messages": [message]}))
+            .await
+            .json();
+        let id = sent["messages"][0]["messageId"].as_str().unwrap();
+        let line = format!("DELETE /v1/queues/q/messages/{id}");
+        request(broker, other, &line, &nothing).await.expect(204);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn repeated_key_reveals_only_the_callers_own_job() {
     let (broker, operator) = &start().await;
     let [first_key, second_key] = two_senders(broker).await;
