@@ -13,6 +13,7 @@ use super::task::{Task, TaskStatus};
 use super::{DeadLetters, Kind, START};
 use crate::api::{ErrorClass, RequestError};
 use crate::background::report_request_error;
+use crate::lanes::dead_letters::Audience;
 use crate::pacing::{self, POLL, Pass};
 
 const BATCH_ROWS_MAX: usize = 250;
@@ -60,7 +61,7 @@ impl DeadLetters {
         };
         let remaining = tokio::select! {
             biased;
-            counted = self.count(&job) => match counted {
+            counted = self.count(&job, Audience::AllGroups) => match counted {
                 Err(error) if self.is_running(id) => return Err(error),
                 counted => counted.ok().map(|counted| counted.count),
             },

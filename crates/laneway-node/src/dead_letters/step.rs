@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
 use laneway_core::time::WallTime;
+use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -105,9 +106,11 @@ pub enum Action {
 }
 
 impl DeadLetters {
-    /// Counts the matches in all partitions.
-    pub(super) async fn count(&self, job: &Job) -> Result<Counted, RequestError> {
-        let router = &self.lanes.router;
+    /// Counts the matches in all partitions that a replay to `audience` can deliver.
+    pub(super) async fn count(&self, job: &Job, audience: Audience) -> Result<Counted, RequestError> {
+        let mut job = job.clone();
+        Arc::make_mut(&mut job.1).audience = audience;
+        let (router, job) = (&self.lanes.router, &job);
         let in_partition = |route| async move {
             let (mut parts, mut next) = (Vec::new(), Some(START));
             while let Some(from) = next {
@@ -159,7 +162,15 @@ impl DeadLetters {
         let (mut counted, mut next) = (Counted::default(), has_any.then_some(from));
         for _ in 0..pages_max {
             let Some(from) = next else { break };
-            let page = self.scan(partition, holder, &predicate, from, usize::MAX).await?;
+            let mut page = self.scan(partition, holder, &predicate, from, usize::MAX).await?;
+            if job.1.audience == Audience::FailedGroup {
+                let with_group = move |running: &Running| {
+                    page.found
+                        .retain(|it| running.machine.has_group(holder.1, &it.origin));
+                    page
+                };
+                page = partition.look(with_group).await?;
+            }
             for found in page.found {
                 let row = (holder.0 == Kind::Lane).then_some(found.id.row());
                 counted.add(1, Some(found.failed), row);

@@ -146,9 +146,8 @@ impl DeadLetters {
             filter: new.filter,
             cutoffs: None,
         });
-        let counted = self
-            .count(&Job(Arc::clone(&selection), Arc::clone(&extension)))
-            .await?;
+        let job = Job(Arc::clone(&selection), Arc::clone(&extension));
+        let counted = self.count(&job, Audience::AllGroups).await?;
         if let Some(expected) = new.expect_count.filter(|expected| *expected != counted.count) {
             let message = format!(
                 "expected {expected} dead letters but found {}; nothing was done",
@@ -166,7 +165,7 @@ impl DeadLetters {
             Kind::Message | Kind::Realm => Arc::make_mut(&mut selection).filter.to = counted.newest,
         }
         let (started, is_done) = (self.now(), new.dry_run || counted.count == 0);
-        let task = Task {
+        let mut task = Task {
             id: rand::random(),
             queue: source.name,
             action: new.action,
@@ -188,8 +187,20 @@ impl DeadLetters {
         if !new.dry_run {
             self.make_room(task.project()).await?;
             self.store(task.id, Some(&task), None).await?;
+        } else if task.audience() == Audience::FailedGroup {
+            task.failure = self.predict_failure(&task).await?;
         }
         Ok(task)
+    }
+
+    async fn predict_failure(&self, task: &Task) -> Result<Option<String>, RequestError> {
+        let deliverable = self.count(&task.job(), Audience::FailedGroup).await?.count;
+        Ok((deliverable < task.total).then(|| {
+            format!(
+                "{} dead letter(s) would be kept, because the consumer group that failed them was deleted: to replay to all groups, use POST /v1/dead-letters/tasks/replay with onlyFailedGroup false, or in ctl pass --all-groups",
+                task.total - deliverable
+            )
+        }))
     }
 
     /// The tasks that `is_meant` accepts, newest first.

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, try_join};
 
 use super::{Inspector, Kind, Member, Scope};
-use crate::api::DeadLetterRef;
 use crate::api::triage::{Action, ErrorGroup, Filter, Letter, LetterId, SortKey};
+use crate::api::{DeadLetterRef, RequestError};
 use crate::dead_letters::search::{GroupByPattern, Matches, Search, SearchLetters};
 use crate::dead_letters::task::{Source, Task};
 use crate::dead_letters::{START, messages};
 use crate::lanes::dead_letters::Audience;
+use crate::messages::error::failed;
 use crate::messages::{Error, ErrorCode, WallTime};
 use crate::routing::join::try_join_all;
 
@@ -149,7 +150,7 @@ impl Inspector {
         cursor: Option<SortKey>,
         limit: usize,
         action: Action,
-    ) -> BoxFuture<'a, Result<Resolved, Error>> {
+    ) -> BoxFuture<'a, Result<Resolved, RequestError>> {
         Box::pin(async move {
             let search = Search {
                 filter,
@@ -158,7 +159,7 @@ impl Inspector {
                 limit,
                 by_pattern: false,
             };
-            let (queue, mut ids, mut next, truncated) = self.page(scope, search).await?;
+            let (queue, mut ids, mut next, truncated) = self.page(scope, search).await.map_err(failed)?;
             // The sort is stable, which keeps the order within each lane.
             ids.sort_by_key(|id| id.lane);
             let lanes: Vec<_> = ids.chunk_by(|a, b| a.lane == b.lane).map(<[_]>::to_vec).collect();
@@ -172,10 +173,10 @@ impl Inspector {
                 // from the same place.
                 next = Some(cursor.unwrap_or(BEFORE_ALL));
             } else if truncated && next.is_none() {
-                return Err(Error::new(
+                return Err(failed(Error::new(
                     ErrorCode::InvalidRequest,
                     "the search reached its read limit, so matching dead letters may remain: start a task instead",
-                ));
+                )));
             }
             Ok(Resolved {
                 done,
@@ -257,7 +258,7 @@ impl Inspector {
                 return Ok(matches);
             }
             each.limit = search.limit.min(each.limit * 4);
-            each.filter.until = end.map(|(failed, _)| failed).or(each.filter.until);
+            each.filter.until = end.map(|(time, _)| time).or(each.filter.until);
         }
     }
 
@@ -299,7 +300,12 @@ impl Inspector {
     }
 
     /// Resolves dead letters of one lane in the given order, and returns how many still existed.
-    async fn resolve_lane(&self, queue: &Member, ids: &[LetterId], action: Action) -> Result<u64, Error> {
+    async fn resolve_lane(
+        &self,
+        queue: &Member,
+        ids: &[LetterId],
+        action: Action,
+    ) -> Result<u64, RequestError> {
         if queue.kind == Kind::Lane {
             let audience = Audience::FailedGroup;
             let mut resolved = 0;
@@ -321,6 +327,6 @@ impl Inspector {
             ids: ids.to_vec(),
             action,
         };
-        self.dead_letters.at_lane(ids[0], request).await?
+        self.dead_letters.at_lane(ids[0], request).await?.map_err(failed)
     }
 }

@@ -163,7 +163,7 @@ async fn bulk_discard_goes_on_past_the_read_limit_of_a_search() {
         search: Some("another error".into()),
         ..Filter::default()
     };
-    assert_eq!(code(discard(unseen, None).await), Some(ErrorCode::InvalidRequest));
+    assert_eq!(discard(unseen, None).await.unwrap_err().code, "invalid_request");
     let first = discard(Filter::default(), None).await.unwrap();
     assert!(first.next.is_some(), "{first:?}");
     let second = discard(Filter::default(), first.next).await.unwrap();

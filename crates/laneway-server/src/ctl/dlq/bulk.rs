@@ -161,6 +161,7 @@ async fn follow(client: &Client, mut bulk: BulkTask, json: bool) -> Result<Strin
     drop(bar);
     let report = shown(json, &bulk, summary)?;
     match &bulk.task.failure {
+        Some(reason) if bulk.task.dry_run => fail_after_printing(&report, reason),
         Some(reason) => fail_after_printing(&report, &format!("the task failed: {reason}")),
         None => Ok(report),
     }
@@ -186,6 +187,7 @@ fn summary(BulkTask { task, .. }: &BulkTask) -> String {
     let (verb, total) = (verb(task.action), task.total);
     match &task.id {
         _ if total == 0 => "no dead letters match\n".to_owned(),
+        None if task.failure.is_some() => format!("dry run: {total} dead letter(s) match\n"),
         None => format!("dry run: would {verb} {total} dead letter(s)\n"),
         Some(id) => format!(
             "task {id} {}: {verb}ed {} of {total} dead letter(s)\n",

@@ -394,6 +394,33 @@ async fn every_group_gets_a_replay_that_asks_for_it_or_uses_a_route_of_queen() {
 }
 
 #[tokio::test]
+async fn a_bulk_replay_to_a_deleted_group_is_a_conflict_which_the_dry_run_predicts() {
+    let cluster = Cluster::start(1).await;
+    let admin = &cluster.admin;
+    fail_in_two_groups(admin).await;
+    let dry_run = "retry --all --queue q --dry-run";
+    assert_eq!(dlq(admin, dry_run)["total"], 4);
+    admin
+        .expect(200, "DELETE /api/v1/consumer-groups/a/queues/q")
+        .await;
+    assert_eq!(dlq(admin, &format!("{dry_run} --all-groups"))["total"], 4);
+
+    let mut command = laneway();
+    command
+        .args(["ctl", "--url", &admin.url, "dlq"])
+        .args(dry_run.split(' '));
+    let output = command.env("LANEWAY_TOKEN", &admin.token).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.stdout, b"dry run: 4 dead letter(s) match\n");
+    let problem = String::from_utf8_lossy(&output.stderr);
+    assert!(problem.contains("2 dead letter(s) would be kept"), "{problem}");
+
+    let replay = format!(r#"POST {D}/replay?kind=lane&queue=q {{"until":"2100-01-01T00:00:00Z"}}"#);
+    let refused = admin.expect(409, &replay).await;
+    assert!(refused.to_string().contains("--all-groups"), "{refused}");
+}
+
+#[tokio::test]
 async fn a_retried_replay_gets_its_first_response_even_if_it_was_redirected_or_edited() {
     let cluster = Cluster::start(1).await;
     let admin = &cluster.admin;
