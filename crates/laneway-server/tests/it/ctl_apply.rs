@@ -60,6 +60,20 @@ fn second_run_and_export_change_nothing() {
 }
 
 #[test]
+fn retry_delay_of_1000_is_reported_as_none() {
+    let ctl = Ctl::start();
+    let apply = |delay: u32| {
+        let file = json!({"laneQueues": [{"name": "q", "retryDelay": delay}]});
+        ctl.run(0, "apply -f -", &file.to_string())
+    };
+    let created = apply(1000);
+    assert!(!created.contains("retryDelay"), "{created}");
+    assert!(apply(2500).contains("retryDelay: 1000 -> 2500"));
+    assert!(apply(1000).contains("retryDelay: 2500 -> null"));
+    assert_eq!(apply(1000), "no changes\n");
+}
+
+#[test]
 fn export_and_prune_leave_out_lane_queues_that_a_file_cannot_name() {
     let ctl = Ctl::start();
     for queue in ["", ".", "..", "orders"] {

@@ -297,10 +297,6 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
         (Kind::Queue, _) => write_queue(client, change, fields).await?,
         (Kind::LaneQueue, Action::Delete) => drop(client.delete_queue(name).await?),
         (Kind::LaneQueue, _) => {
-            // An export shows the default of 1,000 ms, which would be enforced if a configure named it.
-            if let Some(delay) = fields.get_mut("retryDelay").filter(|delay| **delay == 1000) {
-                *delay = Value::Null;
-            }
             let (controls, options) = (take(&mut fields, &CONTROLS), Value::Object(fields));
             let configure = ConfigureRequest {
                 queue: name.as_str().into(),

@@ -12,6 +12,7 @@ use super::broker::Live;
 use super::check::{self, Outcome};
 use super::definitions::{Definitions, Fields, Key, Kind, field};
 use super::group_limits;
+use crate::ctl::terminal::note;
 
 /// The broker can leave these out when they are empty.
 const MAPS: [&str; 3] = ["tags", "sqsAttributes", "snsAttributes"];
@@ -63,7 +64,7 @@ pub(super) fn plan(
     for (key, definition) in &definitions.resources {
         outcome.insert(
             key.clone(),
-            merge(key.kind, definition.fields.clone(), current(key), live),
+            merge(key, definition.fields.clone(), current(key), live),
         );
     }
     let mut changes = Vec::new();
@@ -125,9 +126,16 @@ fn stays(key: &Key, outcome: &Outcome, live: &Live) -> bool {
 }
 
 /// A resource's fields after the file is applied, without nulls.
-fn merge(kind: Kind, mut given: Fields, current: Option<&Fields>, live: &Live) -> Fields {
+fn merge(key: &Key, mut given: Fields, current: Option<&Fields>, live: &Live) -> Fields {
     let mut fields = current.cloned().unwrap_or_default();
-    if kind == Kind::Schedule {
+    // The broker, and so every export, shows no delay as 1,000 ms, which a configure would have enforced.
+    if *field(&given, "retryDelay") == 1000 && *field(&fields, "retryDelay") != 1000 {
+        note(&format!(
+            "the {key} gets no retryDelay, because 1000 stands for none; for a second, set retryBackoffMs"
+        ));
+        given.insert("retryDelay".to_owned(), Value::Null);
+    }
+    if key.kind == Kind::Schedule {
         // A definition replaces a schedule, but does not resume one that somebody has paused.
         fields.retain(|name, _| name == "paused");
         fields.extend([
