@@ -57,22 +57,26 @@ impl Messages {
         }
     }
 
-    /// Creating an implicit dead-letter queue takes it over and replaces its settings. These two stay unless
-    /// the request names them.
+    /// An existing queue keeps these two unless the request names them. So a create that takes over an
+    /// implicit dead-letter queue undoes neither, and can be repeated.
     async fn keep_pause_and_encryption(&self, new: &mut NewQueue) -> Result<(), Error> {
         let name = QueueRef {
             project: new.project.clone(),
             key: QueueKey::Name(new.name.clone()),
         };
-        let implicit = || {
-            self.local_queue(&name)
-                .filter(|queue| queue.has(Flag::KeepsDeadJobs))
+        let existing = || {
+            self.local_queue(&name).filter(|queue| {
+                queue.has(Flag::KeepsDeadJobs) || queue.settings.paused || queue.is_encrypted()
+            })
         };
-        if implicit().is_some() {
+        if existing().is_some() {
             self.router.catalog_up_to_date().await?;
         }
-        if let Some(queue) = implicit() {
-            new.settings.paused.get_or_insert(queue.settings.paused);
+        if let Some(queue) = existing() {
+            // The pause that a retry has asked for is no setting.
+            if queue.settings.retry_pause().is_none() {
+                new.settings.paused.get_or_insert(queue.settings.paused);
+            }
             if new.settings.flag(Flag::Encrypted).is_none() {
                 new.settings.set_flag(Flag::Encrypted, queue.is_encrypted());
             }

@@ -172,6 +172,9 @@ async fn create_that_takes_over_a_queue_for_failed_jobs_keeps_its_pause_and_encr
     call(broker, "PATCH /q-dead", settings).await.expect(200);
     let own = create(broker, json!({"name": "q-dead"})).await;
     assert_eq!([&own["paused"], &own["encryptionEnabled"]], [true, true]);
+    call(broker, "POST", json!({"name": "q-dead"})).await.expect(200);
+    let resumed = json!({"name": "q-dead", "paused": false});
+    call(broker, "POST", resumed).await.expect(409);
 }
 
 #[tokio::test(start_paused = true)]
