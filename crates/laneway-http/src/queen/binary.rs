@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Names and payloads are checked as those of JSON bodies are. What is unpacked counts as if it had been
-//! received, and so do 256 bytes for each message.
+//! received, and so do each message's headers as JSON, and 256 bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -175,17 +175,22 @@ impl<'a> Groups<'a> {
                     // Its own id is the transaction id when it has no other.
                     let own = frame.transaction_id.is_empty().then(|| UuidText::new(frame.id));
                     let id = own.as_deref().unwrap_or(frame.transaction_id);
-                    let item = self.message(|| place(at), &unpacked, names, id, frame.payload)?;
+                    let mut item = self.message(|| place(at), &unpacked, names, id, frame.payload)?;
                     if !frame.headers.is_empty() {
-                        headers::attach_pairs(item, &frame.headers)?;
+                        // Escapes can make this copy six times as long as the frame.
+                        let json = headers::to_json(&frame.headers)?;
+                        self.bodies.charge(self.received, json.len() as u64)?;
+                        item.set_headers(&json);
                     }
+                    self.items.push(item);
                 }
                 frames.end()?;
             } else {
                 for at in 0..messages {
                     let id = if flags & IDS == 0 { "" } else { body.text()? };
                     let bytes = body.u32()?;
-                    self.message(|| place(at), groups, names, id, body.take(bytes)?)?;
+                    let item = self.message(|| place(at), groups, names, id, body.take(bytes)?)?;
+                    self.items.push(item);
                 }
             }
         }
@@ -200,11 +205,10 @@ impl<'a> Groups<'a> {
         (queue, lane): (&str, &str),
         id: &str,
         payload: &[u8],
-    ) -> Result<&mut PushItem, ApiError> {
+    ) -> Result<PushItem, ApiError> {
         let json = bounded_json::parse_payload(payload)
             .map_err(|error| ApiError::bad_body(format!("{} is not valid JSON: {error}", place())))?;
-        let item = self.lanes.item(body, place, queue, Some(lane), Some(id), json)?;
-        Ok(self.items.push_mut(item))
+        self.lanes.item(body, place, queue, Some(lane), Some(id), json)
     }
 }
 
@@ -446,6 +450,17 @@ mod tests {
         for bad in [&b"\x01\0"[..], b"\x01\0\0\0\0", b"\0\0x", b"\x01\0\x01\xff\0\0"] {
             assert_eq!(read(body(bad)).await.unwrap_err().parts().0, 400, "{bad:?}");
         }
+        let one = |name: &str, value: &str| {
+            let name_bytes = u8::try_from(name.len()).unwrap();
+            read(body(
+                &[&[1, 0, name_bytes], name.as_bytes(), &sized(value)].concat(),
+            ))
+        };
+        for name in ["$serde_json::private::RawValue", "$serde_json::private::Number"] {
+            assert_eq!(one(name, "v").await.unwrap_err().parts().0, 400, "{name}");
+        }
+        one("a", &"x".repeat(700)).await.unwrap();
+        assert_eq!(one("a", &"\u{1}".repeat(700)).await.unwrap_err().parts().0, 413);
     }
 
     #[tokio::test]

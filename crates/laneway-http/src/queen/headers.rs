@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use laneway_node::{PoppedMessage, PushItem};
+use laneway_node::{PoppedMessage, PushItem, bounded_json};
 use laneway_wire::input::is_empty_value;
 use laneway_wire::state::{HEADERS_BYTES_MAX, HEADERS_MAX};
 use serde::Serialize;
@@ -30,28 +30,36 @@ pub(super) fn with_headers<T>(message: &PoppedMessage, row: T) -> Result<WithHea
     Ok(WithHeaders { row, headers })
 }
 
-/// [`attach`] for the headers of a binary body.
-pub(super) fn attach_pairs(item: &mut PushItem, pairs: &BTreeMap<&str, &str>) -> Result<(), ApiError> {
-    let json = serde_json::value::to_raw_value(pairs).expect("plain data is JSON");
-    attach(item, Some(&json))
-}
-
 /// Validates headers, and stores them with their message.
 pub(super) fn attach(item: &mut PushItem, headers: Option<&RawValue>) -> Result<(), ApiError> {
     let Some(json) = headers.map(RawValue::get).filter(|json| !is_empty_value(json)) else {
         return Ok(());
     };
+    check_bytes(json)?;
+    let pairs: BTreeMap<String, String> = serde_json::from_str(json).map_err(|_| malformed())?;
+    item.set_headers(&to_json(&pairs)?);
+    Ok(())
+}
+
+/// Validates headers, and returns the text to store.
+pub(super) fn to_json<T: AsRef<str> + Serialize>(pairs: &BTreeMap<T, T>) -> Result<String, ApiError> {
+    let is_bad_name = |name: &T| name.as_ref().is_empty() || bounded_json::is_reserved(name.as_ref());
+    if pairs.len() > HEADERS_MAX || pairs.keys().any(is_bad_name) {
+        return Err(malformed());
+    }
+    let json = serde_json::to_string(pairs).expect("plain data is JSON");
+    check_bytes(&json).map(|()| json)
+}
+
+fn check_bytes(json: &str) -> Result<(), ApiError> {
     if json.len() > HEADERS_BYTES_MAX {
         return Err(ApiError::too_large_for("headers", json.len(), HEADERS_BYTES_MAX));
     }
-    let parsed: Option<BTreeMap<String, String>> = serde_json::from_str(json).ok();
-    let Some(parsed) = parsed.filter(|parsed| parsed.len() <= HEADERS_MAX && !parsed.contains_key("")) else {
-        let message = format!(
-            "headers must be an object of at most {HEADERS_MAX} names with text values; nothing was done"
-        );
-        return Err(ApiError::bad_request(message));
-    };
-    let json = serde_json::to_string(&parsed).expect("plain data is JSON");
-    item.set_headers(&json);
     Ok(())
+}
+
+fn malformed() -> ApiError {
+    ApiError::bad_request(format!(
+        "headers must be an object of at most {HEADERS_MAX} names with text values; nothing was done"
+    ))
 }
