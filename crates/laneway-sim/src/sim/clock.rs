@@ -17,6 +17,10 @@ const SKEW_US_MAX: i64 = 420_000_000;
 pub(super) struct WallSkew(AtomicI64);
 
 impl WallSkew {
+    pub(super) fn has_jumped(&self) -> bool {
+        self.0.load(Ordering::Relaxed) != 0
+    }
+
     pub(super) fn jump(&self, us: i64) {
         let skew_us = self.0.load(Ordering::Relaxed) + us;
         self.0

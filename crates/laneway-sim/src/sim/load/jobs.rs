@@ -32,6 +32,8 @@ const STEP_MAX: Duration = Duration::from_secs(300);
 
 const VISIBILITY_SECONDS: u32 = 2;
 const DELAY_SECONDS: u32 = 2;
+/// The least true time that this delay takes: wall time gains up to 5 %, and a clock 0.1 %.
+const DELAY_US_MIN: u64 = DELAY_SECONDS as u64 * 1_000_000_000 / 1_052;
 const RATE: Rate = Rate::new(5, 1);
 /// The time in which `RATE` refills one token.
 const INTERVAL_US: u64 = 200_000;
@@ -76,7 +78,7 @@ impl Delivery {
 async fn send_later(connect: impl Fn() -> Client, queue: &str) -> Checked {
     let (mut client, deliveries, is_done) = (connect(), RefCell::default(), Cell::new(false));
     client.create(queue, QueuePatch::default()).await?;
-    // For each changed message: from when on no receive may get it, and until which due time.
+    // For each changed message: from when on no receive may get it, and until which wall time and true time.
     let (mut owed, mut changes) = (BTreeSet::new(), BTreeMap::new());
     let produce = async {
         let due = Some(Due::AfterSeconds(DELAY_SECONDS));
@@ -105,13 +107,19 @@ async fn send_later(connect: impl Fn() -> Client, queue: &str) -> Checked {
             let change = client.broker.on_queue(queue, None, async move |api, queue, _| {
                 api.change_message(queue, id, due, true).await
             });
+            let asked = now_us();
             let result = change.await;
             if due.is_none() && !matches!(result, Ok(Err(_))) {
                 owed.remove(&id);
             }
+            let machines = &client.broker.shared.machines;
             let until = match result {
-                Ok(Ok(time)) if due.is_some() => time,
-                Ok(Ok(_) | Err(Unchanged::Gone)) => WallTime(u64::MAX),
+                // The reply gives the time by the clock, and wall time has not followed its jump.
+                Ok(Ok(_)) if due.is_some() && machines.iter().any(|it| it.skew.has_jumped()) => {
+                    (WallTime(0), asked + DELAY_US_MIN)
+                }
+                Ok(Ok(time)) if due.is_some() => (time, 0),
+                Ok(Ok(_) | Err(Unchanged::Gone)) => (WallTime(u64::MAX), 0),
                 _ => continue,
             };
             changes.insert(id, (now_us(), until));
@@ -125,11 +133,9 @@ async fn send_later(connect: impl Fn() -> Client, queue: &str) -> Checked {
         let change = changes
             .get(&message.id)
             .filter(|(since, _)| *since <= delivery.invoked);
-        let due = change.map_or_else(
-            || message.sent.plus_seconds(DELAY_SECONDS.into()),
-            |(_, due)| *due,
-        );
-        if delivery.at() < due {
+        let first_due = message.sent.plus_seconds(DELAY_SECONDS.into());
+        let due = change.map_or((first_due, 0), |(_, until)| *until);
+        if delivery.at() < due.0.max(first_due) || delivery.returned < due.1 {
             return Err(format!("{delivery:?} was cancelled or not due before {due:?}"));
         }
         owed.remove(&message.id);
