@@ -157,9 +157,7 @@ async fn authorize(call: &Call, id: JobRef) -> Result<(), ApiError> {
 /// The job, if the caller may see it.
 pub(super) async fn read(call: &Call, id: JobRef, wait_seconds: u32) -> Result<JobStatus, ApiError> {
     let status = find(call, id, wait_seconds).await?;
-    let owner = status.job.record.spec().and_then(|spec| spec.owner);
-    let queue = &*status.job.record.queue_name;
-    call.caller().on_queues([queue]).check_owner(owner)?;
+    call.check_owner(&status)?;
     Ok(status)
 }
 

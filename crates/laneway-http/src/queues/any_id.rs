@@ -48,9 +48,7 @@ pub(super) async fn check_job_owner(call: &Call, message: Position) -> Result<()
     if let Some(job) = call.jobs().job_label(message).await?.id
         && let Some(status) = status(call, job).await?
     {
-        let record = &status.job.record;
-        let caller = call.caller().on_queues([&*record.queue_name]);
-        caller.check_owner(record.spec().and_then(|spec| spec.owner))?;
+        call.check_owner(&status)?;
     }
     Ok(())
 }

@@ -3,9 +3,11 @@
 use axum::extract::Request;
 use axum::http::request::Parts;
 use laneway_node::RequestError;
-use laneway_node::access::Principal;
+use laneway_node::access::{Denied, Principal};
 use laneway_node::jobs::Jobs;
-use laneway_node::messages::{Error, ErrorCode, Messages, PageRequest, QueueKey, QueueRef, ResourceId};
+use laneway_node::messages::{
+    Error, ErrorCode, JobStatus, Messages, PageRequest, QueueKey, QueueRef, ResourceId,
+};
 use laneway_node::spans::TraceParent;
 use laneway_wire::queues::{
     APPEND_BYTES_MAX, BATCH_MAX, ErrorDetail, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_KEY_HEADER,
@@ -127,6 +129,13 @@ impl Call {
     /// A part of the path, where `v1` is part 0.
     pub(crate) fn segment(&self, at: usize) -> Result<String, ApiError> {
         Segments::of(self.parts.uri.path()).get(at)
+    }
+
+    /// Fails if the job has an owner whose jobs the caller may not read.
+    pub(crate) fn check_owner(&self, status: &JobStatus) -> Result<(), Denied> {
+        let record = &status.job.record;
+        let caller = self.caller().on_queues([&*record.queue_name]);
+        caller.check_owner(record.spec().and_then(|spec| spec.owner))
     }
 
     /// The queue in the path, if the caller may use it.
