@@ -1,6 +1,7 @@
 //! `/api/v1/kv`
 
 mod audit;
+mod plain_keys;
 mod request;
 mod results;
 mod wait;
@@ -33,9 +34,9 @@ pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response,
     // Earlier releases ignore the query, even a malformed one.
     let query = Query::parse(parts.uri.query().unwrap_or_default());
     let is_draining = query.is_ok_and(|query| query.text("draining") == Some("true"));
-    let call = parse(&std::mem::take(&mut received.bytes))?;
+    let mut call = parse(&std::mem::take(&mut received.bytes))?;
     Ok(
-        match run(&gateway, gateway.principal(), &call, is_draining).await? {
+        match run(&gateway, gateway.principal(), &mut call, is_draining).await? {
             Ok(results) => {
                 json::encoded_response(StatusCode::OK, call.encode_results(&gateway, &results).await?)
             }
@@ -72,20 +73,23 @@ pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, 
         key: Some(key),
         ..given
     };
-    let call = KvCall::new(vec![operation], false)?;
-    Ok(match run(&gateway, gateway.principal(), &call, false).await? {
-        Ok(results) => json::response(StatusCode::OK, &call.results(&gateway, &results).await?[0]),
-        Err(failed) => json::response(StatusCode::OK, &failed),
-    })
+    let mut call = KvCall::new(vec![operation], false)?;
+    Ok(
+        match run(&gateway, gateway.principal(), &mut call, false).await? {
+            Ok(results) => json::response(StatusCode::OK, &call.results(&gateway, &results).await?[0]),
+            Err(failed) => json::response(StatusCode::OK, &failed),
+        },
+    )
 }
 
 async fn run(
     gateway: &Gateway,
     caller: &Principal,
-    call: &KvCall,
+    call: &mut KvCall,
     is_draining: bool,
 ) -> Result<Result<Vec<StateResult>, KvPrecondition>, ApiError> {
-    call.check(&caller.clone().requiring(call.permissions()))?;
+    let caller = caller.clone().requiring(call.permissions());
+    call.admit(gateway, &caller).await?;
     let mut state = StateRequest::default();
     call.add_to(&mut state);
     // A leader limits only the new keys of such a call, so overwrites could keep any number of replies.

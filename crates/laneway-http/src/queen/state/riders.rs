@@ -80,12 +80,12 @@ impl Riders {
     /// The caller must have the [`Self::permissions`]. The inner error says which queue of a position does
     /// not exist.
     pub(in crate::queen) async fn admit(
-        self,
+        mut self,
         gateway: &Gateway,
         caller: &Principal,
     ) -> Result<Result<Admitted, String>, ApiError> {
         let mut state = StateRequest::default();
-        self.kv.check(caller)?;
+        self.kv.admit(gateway, caller).await?;
         self.kv.add_to(&mut state);
         let timers = TimerCall::new(gateway, caller, self.timers, &mut state.operations)?;
         for position in &self.positions {

@@ -123,3 +123,40 @@ async fn plain_keys_stay_reachable_beside_the_permits_of_their_namespace() {
     assert_eq!(column(&left.json()["rows"], "key"), json!(["job#0"]));
     assert_eq!(kv(permit["guard"].clone()).await["applied"], true);
 }
+
+#[tokio::test(start_paused = true)]
+async fn keys_of_the_previous_level_with_the_name_of_a_permit_stay_reachable() {
+    const KEYS: [&str; 5] = ["a", "a#+1", "a#01", "b", "job#0"];
+    let in_namespace = |operation: Value| with(&operation, &json!({"ns": "queen-locks.a"}));
+    let broker = Broker::start_at(FeatureLevel::FLOOR).await;
+    let puts = KEYS.map(|key| in_namespace(put(key, json!(key))));
+    let stored = broker.call("kv", json!(puts)).await;
+    let broker = broker.restart().await;
+    assert_eq!(broker.node.finalize_upgrade().await, Ok(FeatureLevel::LATEST));
+    let kv = async |operation| broker.call("kv", json!([in_namespace(operation)])).await[0].take();
+
+    let many = kv(json!({"op": "getMany", "keys": KEYS})).await;
+    assert_eq!(column(&many["rows"], "value"), json!(KEYS));
+    assert_eq!(many["missing"], json!([]));
+    let wait = in_namespace(json!({"keys": [{"key": "job#0"}]}));
+    let changed = broker.post("/api/v1/kv/wait", &wait).await.json();
+    assert_eq!(column(&changed["rows"], "value"), json!(["job#0"]));
+    let overwrite = with(&puts[4], &json!({"value": 2, "expect": stored[4]["version"]}));
+    assert_eq!(broker.transact(json!({"kv": [overwrite]})).await["success"], true);
+    let read = broker.get("/api/v1/kv/queen-locks.a/job%230").await;
+    assert_eq!(read.json()["value"], 2);
+
+    // The lock leaves the entry alone, and its guard fails until the entry is deleted.
+    let permit = broker.call("locks", json!([acquire(json!("a"))])).await[0].take();
+    let guarded = json!({"kv": [permit["guard"]]});
+    assert_eq!(
+        broker.transact(guarded.clone()).await["reason"],
+        "kv_precondition"
+    );
+    for key in KEYS {
+        assert_eq!(kv(json!({"op": "delete", "key": key})).await["applied"], true);
+    }
+    assert_eq!(broker.transact(guarded).await["success"], true);
+    let left = broker.get("/api/v1/resources/kv/list?ns=queen-locks.a").await;
+    assert_eq!(column(&left.json()["rows"], "version"), json!([permit["token"]]));
+}

@@ -2,14 +2,15 @@
 
 use laneway_core::state::{Action, Operation};
 use laneway_node::access::{AuditAction, Principal};
-use laneway_node::transactions::{StateOp, StateResult};
+use laneway_node::transactions::StateResult;
 
+use super::request::KvOp;
 use crate::gateway::Gateway;
 
 /// Records each permit that committed operations have deleted or overwritten.
-pub(super) async fn record_freed_locks(gateway: &Gateway, operations: &[StateOp], results: &[StateResult]) {
+pub(super) async fn record_freed_locks(gateway: &Gateway, operations: &[KvOp], results: &[StateResult]) {
     let mut freed = Vec::new();
-    for (Operation { key, action, .. }, result) in operations.iter().map(StateOp::operation).zip(results) {
+    for (Operation { key, action, .. }, result) in operations.iter().map(|it| &it.operation).zip(results) {
         if key.is_permit() && !action.is_read() && result.verdict.is_applied() {
             let verb = if matches!(action, Action::Delete { .. }) {
                 "deleted"

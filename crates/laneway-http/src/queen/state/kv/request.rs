@@ -1,6 +1,6 @@
 //! Validates KV operations, and turns them into those of the state store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use laneway_core::command::Block;
@@ -10,10 +10,12 @@ use laneway_node::transactions::{Fetch, StateOp, StateRequest};
 use laneway_wire::state::*;
 use serde_json::value::RawValue;
 
+use super::plain_keys;
 use crate::error::ApiError;
+use crate::gateway::Gateway;
 use crate::json;
 use crate::names::quoted;
-use crate::queen::state::{Api, op, page_limit, position_of, ttl_seconds, whole_number};
+use crate::queen::state::{Api, page_limit, permission_for, position_of, ttl_seconds, whole_number};
 
 pub(in crate::queen::state) const KV: Api = Api {
     code: "kv_bad_request",
@@ -37,13 +39,22 @@ const OPS: [&str; 8] = [
 pub(in crate::queen) struct KvCall {
     /// One for each operation of the request.
     pub(super) steps: Vec<(&'static str, Step)>,
-    pub(super) operations: Vec<StateOp>,
+    pub(super) operations: Vec<KvOp>,
+}
+
+/// An operation on one key.
+#[derive(Debug)]
+pub(super) struct KvOp {
+    pub(super) operation: Operation,
+    /// The value of a put.
+    pub(super) value: Option<Json>,
+    fetch: Fetch,
 }
 
 #[derive(Debug)]
 pub(super) enum Step {
-    /// The index of its operation in the state store, and the value of a put.
-    One(usize, Option<Json>),
+    /// The index of its operation in the state store.
+    One(usize),
     /// Its keys in request order, and their reads in key order.
     Many(Vec<Key>, Range<usize>),
     Prefix(Prefix),
@@ -121,12 +132,17 @@ impl KvCall {
         // These reads come last, because they see all writes of the call.
         for (_, step) in &mut call.steps {
             if let Step::Many(keys, reads) = step {
-                let (start, sorted) = (call.operations.len(), keys.iter().collect::<BTreeSet<_>>());
-                call.operations.extend(
-                    sorted
-                        .into_iter()
-                        .map(|key| op(key.clone(), Action::Get, Fetch::IfRoom)),
-                );
+                let start = call.operations.len();
+                let sorted = BTreeMap::from_iter(keys.iter().map(|key| (key.name(), key)));
+                call.operations.extend(sorted.into_values().map(|key| KvOp {
+                    operation: Operation {
+                        key: key.clone(),
+                        action: Action::Get,
+                        required: false,
+                    },
+                    value: None,
+                    fetch: Fetch::IfRoom,
+                }));
                 *reads = start..call.operations.len();
             }
         }
@@ -184,10 +200,12 @@ impl KvCall {
                     action,
                     required: given.required == Some(true),
                 };
-                let text = value.as_deref().map_or("", RawValue::get);
-                self.operations
-                    .push(StateOp::new(operation, text.as_bytes(), fetch));
-                Step::One(self.operations.len() - 1, value)
+                self.operations.push(KvOp {
+                    operation,
+                    value,
+                    fetch,
+                });
+                Step::One(self.operations.len() - 1)
             }
         };
         self.steps.push((name, step));
@@ -195,24 +213,38 @@ impl KvCall {
     }
 
     pub(in crate::queen::state) fn permissions(&self) -> impl Iterator<Item = Permission> {
-        let operations = self.operations.iter().map(StateOp::operation);
-        operations.map(|operation| crate::queen::state::permission_for(&operation.action))
+        self.operations
+            .iter()
+            .map(|it| permission_for(&it.operation.action))
     }
 
-    pub(in crate::queen::state) fn check(&self, caller: &Principal) -> Result<(), Denied> {
+    /// Finds out which keys the call means, and checks the caller's access to them.
+    pub(in crate::queen::state) async fn admit(
+        &mut self,
+        gateway: &Gateway,
+        caller: &Principal,
+    ) -> Result<(), ApiError> {
         caller.check_all(self.permissions())?;
-        for Operation { key, .. } in self.operations.iter().map(StateOp::operation) {
-            check_key(caller, key)?;
+        let listed = self.steps.iter_mut().flat_map(|(_, step)| match step {
+            Step::Many(keys, _) => keys.as_mut_slice(),
+            Step::One(..) | Step::Prefix(_) => &mut [],
+        });
+        let keys = self.operations.iter_mut().map(|it| &mut it.operation.key);
+        plain_keys::resolve(gateway, keys.chain(listed).collect()).await?;
+        for KvOp { operation, .. } in &self.operations {
+            check_key(caller, &operation.key)?;
         }
-        self.steps.iter().try_for_each(|(_, step)| match step {
-            Step::Prefix(Prefix { prefix, .. }) => caller.check_queue(prefix.scope()),
-            Step::One(..) | Step::Many(..) => Ok(()),
-        })
+        for (_, step) in &self.steps {
+            if let Step::Prefix(Prefix { prefix, .. }) = step {
+                caller.check_queue(prefix.scope())?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether it changes nothing unless it creates a key.
     pub(super) fn must_create_key(&self) -> bool {
-        let mut operations = self.operations.iter().map(StateOp::operation);
+        let mut operations = self.operations.iter().map(|it| &it.operation);
         operations.any(|it| it.required && matches!(it.action, Action::Put { expect: Some(0), .. }))
     }
 
@@ -220,7 +252,10 @@ impl KvCall {
     pub(in crate::queen::state) fn add_to(&self, state: &mut StateRequest) {
         let most = self.operations.len() * (KV_VALUE_BYTES_MAX + 2 * KV_KEY_BYTES_MAX);
         state.room = KV_READ_BYTES_MAX.min(most as u64);
-        state.operations.clone_from(&self.operations);
+        state.operations = Vec::from_iter(self.operations.iter().map(|it| {
+            let text = it.value.as_deref().map_or("", RawValue::get);
+            StateOp::new(it.operation.clone(), text.as_bytes(), it.fetch)
+        }));
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use laneway_core::state::{Action, Key, Verdict};
 use laneway_node::Buffer;
 use laneway_node::transactions::{Fetch, Found, StateResult};
-use laneway_wire::state::{Json, KV_READ_BYTES_MAX, KvPrecondition, KvResult, KvRow};
+use laneway_wire::state::{KV_READ_BYTES_MAX, KvPrecondition, KvResult, KvRow};
 use serde_json::value::RawValue;
 
 use super::request::{KvCall, Prefix, Step};
@@ -64,7 +64,7 @@ impl KvCall {
         let mut room = KV_READ_BYTES_MAX;
         for (index, (op, step)) in self.steps.iter().enumerate() {
             let result = match step {
-                Step::One(at, value) => self.one(*at, &results[*at], value.as_ref())?,
+                Step::One(at) => self.one(*at, &results[*at])?,
                 Step::Many(keys, reads) => many(keys, &results[reads.clone()], &mut room)?,
                 Step::Prefix(prefix) => list(gateway, prefix, &mut room).await?,
             };
@@ -84,7 +84,7 @@ impl KvCall {
             if let Action::Put {
                 ttl_seconds: Some(ttl),
                 ..
-            } = op.operation().action
+            } = op.operation.action
                 && elapsed.as_secs() >= ttl
                 && result.verdict.is_applied()
             {
@@ -102,8 +102,8 @@ impl KvCall {
         at: usize,
         result: &StateResult,
     ) -> Result<KvPrecondition, ApiError> {
-        let is_it = |(_, step): &(&str, Step)| matches!(step, Step::One(other, _) if *other == at);
-        let failed = self.one(at, result, None)?;
+        let is_it = |(_, step): &(&str, Step)| matches!(step, Step::One(other) if *other == at);
+        let failed = self.one(at, result)?;
         Ok(KvPrecondition {
             ok: false,
             reason: "kv_precondition".to_owned(),
@@ -114,8 +114,8 @@ impl KvCall {
         })
     }
 
-    fn one(&self, at: usize, result: &StateResult, written: Option<&Json>) -> Result<KvResult, ApiError> {
-        let (operation, found) = (self.operations[at].operation(), result.found.first());
+    fn one(&self, at: usize, result: &StateResult) -> Result<KvResult, ApiError> {
+        let (operation, found) = (&self.operations[at].operation, result.found.first());
         let (key, stored) = (
             Some(operation.key.name().to_owned()),
             found.map(value_of).transpose()?.flatten(),
@@ -144,7 +144,7 @@ impl KvCall {
         };
         let value = match (&operation.action, reason) {
             (Action::Check { .. }, None) => None,
-            (Action::Put { .. }, None) => written.cloned(),
+            (Action::Put { .. }, None) => self.operations[at].value.clone(),
             (_, Some("limit")) => stored.or_else(|| RawValue::from_string("0".to_owned()).ok()),
             _ => Some(stored.unwrap_or_default()),
         };

@@ -9,6 +9,7 @@ use laneway_node::state::KnownKey;
 use laneway_node::transactions::Fetch;
 use laneway_wire::state::{KV_WAIT_KEYS_MAX, KV_WAIT_MS_MAX, KvChanges, KvWait};
 
+use super::plain_keys;
 use super::request::{KV, check_key, check_namespace, key, too_many_keys};
 use super::results::row;
 use crate::error::ApiError;
@@ -31,12 +32,14 @@ pub(crate) async fn wait(gateway: Gateway, request: Request) -> Result<Response,
     let ns = check_namespace(&given.ns)?;
     let mut keys = Vec::with_capacity(given.keys.len());
     for known in given.keys {
-        let key = key(ns, &known.key)?;
-        check_key(gateway.principal(), &key)?;
         keys.push(KnownKey {
-            key,
+            key: key(ns, &known.key)?,
             version: known.version,
         });
+    }
+    plain_keys::resolve(&gateway, keys.iter_mut().map(|known| &mut known.key).collect()).await?;
+    for known in &keys {
+        check_key(gateway.principal(), &known.key)?;
     }
     let reader = Reader::admit_if(given.wait_ms > 0, &gateway);
     let wait = Duration::from_millis(if reader.is_ok() { given.wait_ms } else { 0 });
