@@ -67,6 +67,9 @@ pub(crate) struct LibrariesArgs {
     /// Runs each scenario on one kind of queue for each language, and none that disturbs the nodes.
     #[arg(long, conflicts_with_all = ["scenario", "generate"])]
     sample: bool,
+    /// Leaves out the packages' test files that have one of these words in their names.
+    #[arg(long, value_delimiter = ',', value_name = "WORDS")]
+    without: Vec<String>,
     /// Only writes the Python and TypeScript wire types, from the broker's OpenAPI document.
     #[arg(long, conflicts_with_all = ["language", "kind", "scenario", "only"])]
     generate: bool,
@@ -156,7 +159,7 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
     // These spend much of their time waiting for leases and delays, and each has its own brokers.
     let outcome = side_by_side(
         Some(|| run("healthy", &healthy)),
-        has_packages.then_some(|| packages::check(&languages, &binary)),
+        has_packages.then_some(|| packages::check(&languages, &binary, &args.without)),
     );
     if args.sample {
         return outcome;

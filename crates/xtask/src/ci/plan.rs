@@ -240,7 +240,7 @@ mod tests {
         }
         assert_eq!(
             steps("crates/clients/python/tests/test_waits.py"),
-            "dist licenses advisories build test older-celery frameworks faults rotations workers any-language"
+            "dist licenses advisories build test packages older-celery frameworks faults rotations workers any-language"
         );
         assert_eq!(steps("chaos-tests/flood"), format!("{rust} flood"));
         assert_eq!(steps("docs/adr"), "licenses advisories test");

@@ -97,9 +97,12 @@ pub(super) const CI: &[Step] = &[
     Step::new("licenses", Source, Xtask("licenses")),
     BUILD,
     Step::new("test", Heavy, Test("--no-fail-fast")),
-    Step::new("libraries", Heavy, Xtask("libraries --sample")),
-    // First, so that little of it runs beside `libraries`, which starts the most processes.
-    Step::new("chaos", Light, Xtask("chaos --smoke")),
+    // The release check's step `packages` runs the slow test files that this leaves out.
+    Step::new(
+        "libraries",
+        Heavy,
+        Xtask("libraries --sample --without celery,django,command"),
+    ),
     Step::new("walkthrough", Light, Xtask("walkthrough")),
     Step::new("reference", Light, Xtask("reference --check")),
     Step::new("deploy", Light, Xtask("deploy-check")),
@@ -144,6 +147,11 @@ pub(super) const RELEASE: &[Step] = &[
     BUILD,
     Step::new("test", Heavy, FullTest("--no-fail-fast")).reading(MANUAL),
     Step::new("scenarios", Heavy, Xtask("libraries --only scenarios")).reading(LIBRARIES),
+    Step::new("packages", Heavy, Xtask("libraries --only packages")).reading(All(&[
+        PYTHON_TESTS,
+        TYPESCRIPT_TESTS,
+        files(&["README.md"]),
+    ])),
     Step::new("older-celery", Heavy, Xtask("libraries --only older-celery")).reading(PYTHON_TESTS),
     Step::new("node24", Heavy, Xtask("libraries --only node24")).reading(TYPESCRIPT_TESTS),
     Step::new("clients", Heavy, Xtask("clients --nodes 3")).reading(LIBRARIES),
@@ -159,6 +167,7 @@ pub(super) const RELEASE: &[Step] = &[
         .reading(All(&[PYTHON_TESTS, files(&["docs/any-language.md"])])),
     // It builds the old tests of the Rust client as a test of the server.
     Step::new("upgrade", Heavy, Xtask("upgrade")).reading(All(&[LIBRARIES, Tests("laneway-server", &[])])),
+    Step::new("chaos", Heavy, Xtask("chaos --smoke")).reading(BROKER),
     Step::new("worst-day", Heavy, Xtask("chaos worst-day --handlers 25")).reading(BROKER),
     Step::new(
         "exactly-once",

@@ -25,15 +25,6 @@ const DJANGO_PYTHONS: [&str; 3] = ["python3.12", "python3.13", "python3.14"];
 const OLDER_CELERY: [(&str, &str); 2] = [("5.3.0", "5.3.0"), ("5.6.3", "5.6.2")];
 /// The variable with the path of Node 24, which `.ci/run` sets.
 const NODE_24: &str = "NODE_24";
-/// The test files that depend on the runtime: the command, rejections, asynchronous context and timers.
-const NODE_24_SAMPLE: &[&str] = &[
-    "command",
-    "fake-timers",
-    "idle-spans",
-    "job-log",
-    "network",
-    "operations",
-];
 pub(crate) const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
 const NPM_OPTIONS: [&str; 5] = [
     "--prefer-offline",
@@ -69,12 +60,12 @@ pub(super) fn install(languages: &[Language]) -> Result<Vec<Agent>> {
 }
 
 /// Needs [`install`]. The packages are checked side by side, because their tests mostly wait for leases and
-/// delays.
-pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
+/// delays. It leaves out the test files that have one of the words `without` in their names.
+pub(super) fn check(languages: &[Language], binary: &Path, without: &[String]) -> Result<()> {
     let has_typescript = languages.contains(&Language::Typescript);
     side_by_side(
-        has_python(languages).then_some(|| check_python(binary)),
-        has_typescript.then_some(|| check_typescript(binary)),
+        has_python(languages).then_some(|| check_python(binary, without)),
+        has_typescript.then_some(|| check_typescript(binary, without)),
     )
 }
 
@@ -211,7 +202,7 @@ pub(crate) fn pytest(binary: &Path) -> Result<Command> {
     Ok(pytest)
 }
 
-fn check_python(binary: &Path) -> Result<()> {
+fn check_python(binary: &Path, without: &[String]) -> Result<()> {
     run_generator(python_module("scripts.generate"), binary, &["--check"])?;
     let agent = repo::root().join(AGENTS).join("agent.py");
     let programs = [agent, repo::root().join(BENCHMARK)];
@@ -226,7 +217,7 @@ fn check_python(binary: &Path) -> Result<()> {
         .arg(folder().join("mypy"))
         .args(&programs)
         .args(["src", "examples", "scripts", "tests/typed_program.py"]))?;
-    run(&mut pytest(binary)?)?;
+    run(pytest(binary)?.args(test_files(PYTHON, "tests/test_", ".py", without)?))?;
 
     // This builds the wheel from the source archive, and so checks both.
     let archives = tempfile::tempdir()?;
@@ -301,26 +292,16 @@ fn typescript_agent() -> PathBuf {
     folder().join("typescript/agent.mjs")
 }
 
-fn check_typescript(binary: &Path) -> Result<()> {
-    // `npm pack` has compiled the package. Compiling again would rewrite files that the tests are loading.
-    let script = |name| {
-        let mut npm = npm(&repo::root().join(TYPESCRIPT));
-        run(npm
-            .args(["run", name, "--ignore-scripts"])
-            .env("LANEWAY_BINARY", binary))
-    };
+fn check_typescript(binary: &Path, without: &[String]) -> Result<()> {
     let other_checks = || {
         run_generator(typescript_generator(), binary, &["--check"])?;
-        script("lint")?;
-        check_typescript_installations(binary)?;
-        match std::env::var_os(NODE_24) {
-            Some(node) => test_on_node_24(Path::new(&node), NODE_24_SAMPLE, binary)?,
-            None => say(format_args!("TypeScript: set {NODE_24} to test on Node 24 too")),
-        }
-        Ok(())
+        // `npm pack` has compiled the package. Compiling again would rewrite files that the tests are loading.
+        run(npm(&repo::root().join(TYPESCRIPT)).args(["run", "lint", "--ignore-scripts"]))?;
+        check_typescript_installations(binary)
     };
     // The tests mostly wait, and take longer than all other checks together.
-    side_by_side(Some(|| script("test")), Some(other_checks))
+    let tests = || test_typescript(Path::new("node"), binary, without);
+    side_by_side(Some(tests), Some(other_checks))
 }
 
 fn check_typescript_installations(binary: &Path) -> Result<()> {
@@ -341,21 +322,31 @@ fn check_typescript_installations(binary: &Path) -> Result<()> {
 pub(super) fn check_node_24(binary: &Path) -> Result<()> {
     let node = std::env::var_os(NODE_24).context("set NODE_24 to the path of Node 24's `node`")?;
     install_typescript()?;
-    // Node 24 expands the pattern itself.
-    test_on_node_24(Path::new(&node), &["*"], binary)
+    test_typescript(Path::new(&node), binary, &[])
 }
 
-fn test_on_node_24(node: &Path, names: &[&str], binary: &Path) -> Result<()> {
-    let package = repo::root().join(TYPESCRIPT);
-    let mut command = without_settings(node);
-    command.args(["--test", "--test-concurrency=1"]);
-    for &name in names {
-        let file = format!("test/{name}.test.mjs");
-        // Node would skip a missing file in silence.
-        ensure!(name == "*" || package.join(&file).exists(), "there is no {file}");
-        command.arg(file);
-    }
-    run(command.current_dir(&package).env("LANEWAY_BINARY", binary)).context("on Node 24")
+fn test_typescript(node: &Path, binary: &Path, without: &[String]) -> Result<()> {
+    run(without_settings(node)
+        .args(["--test", "--test-concurrency=1"])
+        .args(test_files(TYPESCRIPT, "test/", ".test.mjs", without)?)
+        .current_dir(repo::root().join(TYPESCRIPT))
+        .env("LANEWAY_BINARY", binary))
+}
+
+/// The paths within `package` that have this start and end, and none of the words `without` between them.
+fn test_files(package: &str, start: &str, end: &str, without: &[String]) -> Result<Vec<String>> {
+    let is_chosen = |path: &&str| {
+        let name = path.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+        name.is_some_and(|name| !without.iter().any(|word| name.contains(word)))
+    };
+    let files = repo::all_files()?;
+    let paths = files
+        .iter()
+        .filter_map(|path| path.strip_prefix(package).ok()?.to_str());
+    let chosen = Vec::from_iter(paths.filter(is_chosen).map(str::to_owned));
+    // Without a file, both runners would look for tests on their own.
+    ensure!(!chosen.is_empty(), "no test of {package} is left");
+    Ok(chosen)
 }
 
 /// Runs a copy of an example in `project`, against a new broker.
@@ -441,4 +432,19 @@ fn find(folder: &Path, extension: &str) -> Result<PathBuf> {
     let mut paths = fs::read_dir(folder)?.flatten().map(|entry| entry.path());
     let found = paths.find(|path| path.extension().is_some_and(|found| found == extension));
     found.with_context(|| format!("no .{extension} file in {}", folder.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn word_leaves_out_only_the_test_files_that_have_it_in_their_names() {
+        let files = |word: &str| test_files(PYTHON, "tests/test_", ".py", &[word.to_owned()]);
+        let (all, rest) = (files("tests").unwrap(), files("celery").unwrap());
+        assert!(all.contains(&"tests/test_celery_urls.py".to_owned()));
+        assert!(rest.contains(&"tests/test_worker.py".to_owned()));
+        assert!(rest.iter().eq(all.iter().filter(|path| !path.contains("celery"))));
+        assert!(files("").is_err());
+    }
 }
