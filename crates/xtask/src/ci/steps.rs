@@ -103,6 +103,12 @@ pub(super) const CI: &[Step] = &[
         Heavy,
         Xtask("libraries --sample --without celery,django,command"),
     ),
+    // One run of the matrix. The release check has more faults and workloads.
+    Step::new(
+        "chaos",
+        Light,
+        Xtask("chaos --fault kill-all --hosts loopback --minutes 0.07 --seed 1"),
+    ),
     Step::new("walkthrough", Light, Xtask("walkthrough")),
     Step::new("reference", Light, Xtask("reference --check")),
     Step::new("deploy", Light, Xtask("deploy-check")),

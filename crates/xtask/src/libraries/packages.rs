@@ -295,7 +295,7 @@ fn typescript_agent() -> PathBuf {
 fn check_typescript(binary: &Path, without: &[String]) -> Result<()> {
     let other_checks = || {
         run_generator(typescript_generator(), binary, &["--check"])?;
-        // `npm pack` has compiled the package. Compiling again would rewrite files that the tests are loading.
+        // `npm pack` has compiled the package. Compiling again would rewrite files that the tests load.
         run(npm(&repo::root().join(TYPESCRIPT)).args(["run", "lint", "--ignore-scripts"]))?;
         check_typescript_installations(binary)
     };

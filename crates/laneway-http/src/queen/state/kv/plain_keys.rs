@@ -1,6 +1,6 @@
 //! Plain KV entries with the name of a permit, such as `job#1` in `queen-locks.a`.
 //!
-//! Releases before 0.10 stored those. While such an entry exists, its name means the entry and not the permit.
+//! They are stored only below feature level 10. While one exists, its name means it and not the permit.
 
 use std::collections::BTreeSet;
 
