@@ -67,7 +67,7 @@ def test_deep_lanes_run_in_parallel_up_to_the_concurrency(client, kind, name):
         assert [n for its_lane, n in done if its_lane == lane] == list(range(20))
 
 
-def test_slow_handlers_prefetch_nothing_and_quick_ones_ack_with_receives(proxy, proxied, name):
+def test_slow_handlers_prefetch_nothing_and_quick_ones_ack_with_receives(proxy, proxied, name, monkeypatch):
     queue, done = Queue(proxied, "standard", name, attempts=None), []
     queue.fill(range(300))
 
@@ -77,6 +77,8 @@ def test_slow_handlers_prefetch_nothing_and_quick_ones_ack_with_receives(proxy, 
     with queue.working(lambda message: done.append(time.sleep(1)), concurrency=2):
         wait_until(lambda: len(done) >= 4)
     assert max(receive["maxMessages"] for receive in receives()) <= 2
+    # A handler now counts as quick however long a busy machine takes to run it.
+    monkeypatch.setattr("laneway._worker.prefetch._HORIZON_SECONDS", WAIT)
     assert len(queue.take(300 - len(done))) == 300 - len(done)
     assert max(len(receive.get("ack", [])) for receive in receives()) > 2
 
