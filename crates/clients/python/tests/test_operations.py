@@ -19,6 +19,7 @@ from test_batches import batches
 from test_work_command import Shop, each_mode, error_of, pid_of
 
 import laneway
+from laneway._command.health import Health
 
 JOBS = """
 import asyncio, os, pathlib, resource, threading, time
@@ -413,6 +414,18 @@ def test_a_module_can_apply_gevents_patches_beside_the_probes(shop):
     with shop.working("green", *probes.flags) as process:
         wait_until(lambda: probes.get("/readyz") == "200 ok" or process.poll() is not None)
         assert probes.get("/livez") == "200 ok"
+
+
+def test_the_probes_use_no_patched_socket(monkeypatch):
+    port = free_port()
+    with ExitStack() as stack:
+        stack.callback(Health(30).serve("127.0.0.1", port))
+        probe = stack.enter_context(socket.socket())
+        probe.settimeout(WAIT)
+        stack.enter_context(monkeypatch.context()).setattr(socket, "socket", None)
+        probe.connect(("127.0.0.1", port))
+        probe.sendall(b"GET /livez HTTP/1.1\r\n\r\n")
+        assert probe.recv(12) == b"HTTP/1.1 200"
 
 
 def test_idle_and_malformed_requests_keep_no_probe_out(shop):

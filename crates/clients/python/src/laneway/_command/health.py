@@ -21,6 +21,17 @@ _REQUEST_BYTES_MAX = 8 << 10
 _CONNECTIONS_MAX = 64
 
 
+class _PlainSocket(socket.socket):
+    """Its connections are plain sockets too, even after a module has applied gevent's patches.
+
+    Creating a gevent socket imports modules, which can deadlock the probes' thread during the patches.
+    """
+
+    def accept(self) -> tuple[socket.socket, object]:
+        descriptor, address = self._accept()  # type: ignore[attr-defined]  # `accept` itself calls this.
+        return _PlainSocket(fileno=descriptor), address
+
+
 class Health:
     def __init__(self, lease_seconds: int) -> None:
         self._lease_seconds = lease_seconds
@@ -55,7 +66,8 @@ class Health:
 
     def serve(self, host: str | None, port: int) -> Callable[[], None]:
         """Returns what ends the server."""
-        listener, loop, has_ended = _listen(host, port), asyncio.SelectorEventLoop(), threading.Event()
+        listener = _PlainSocket(fileno=_listen(host, port).detach())
+        loop, has_ended = asyncio.SelectorEventLoop(), threading.Event()
         closing: asyncio.Future[None] = loop.create_future()
 
         def run() -> None:
