@@ -19,8 +19,6 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
             "test_guest.py::test_cluster_without_bursts_*",
             "test_guest.py::test_put_leaves_a_schedule_paused[True]",
             "test_job_log.py::test_a_broker_without_the_hint_gets_no_log",
-            "test_job_prefetch.py::test_an_older_cluster_takes_over",
-            "test_job_prefetch.py::test_each_result_is_stored_and_logged[400]",
             "test_job_queues.py::test_an_older_broker_*",
             "test_long_jobs.py::test_an_older_broker_*",
             "test_named_jobs.py::test_an_option_that_the_broker_does_not_know_*",
@@ -83,9 +81,25 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
         &["test_worker_rules.py::test_a_call_that_hangs_is_logged_and_retried[retry]"],
     ),
     (
+        Check::Python,
+        "the old manual lacks the new options",
+        &[
+            "test_options.py::test_the_table_has_each_option_with_its_default[Send options]",
+            "test_options.py::test_the_table_has_each_option_with_its_default[Worker options]",
+            "test_options.py::test_the_table_has_the_options_of_other_calls",
+        ],
+    ),
+    (
+        Check::Python,
+        "a fault that never happens fails the fixture, which this last test of its module ends",
+        &["test_faults.py::test_a_failed_test_prints_the_seed_and_the_faults"],
+    ),
+    (
         Check::Typescript,
         "it plays a broker from before 0.9",
         &[
+            "a broker without the hint gets no log",
+            "a broker without the hints gets the receives of 0.7",
             "a broker without the hints gets no new field and no watch",
             "a cluster that refuses a delay gets a plain release",
             "a cluster that rejects bursts with *",
@@ -131,5 +145,76 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
         Check::Typescript,
         "a job with a group or key no longer overlaps its retry",
         &["by default, a handler that ignores its timeout is*"],
+    ),
+    (
+        Check::Typescript,
+        "the old manual lacks the new options",
+        &[
+            "the table \"Send options\" has each option",
+            "the table \"Worker options\" has each option",
+            "the table has the options of other calls",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "it compares a request with the schema, which has the new option `retryDelay`",
+        &["create sets every option of a lane queue"],
+    ),
+    (
+        Check::Typescript,
+        "a memo's date no longer arrives as text",
+        &[
+            "a job that a test has made needs no broker",
+            "broker: stored calls are skipped, and their output comes again",
+            "inline: stored calls are skipped, and their output comes again",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "a follower gets each value once across a sleep",
+        &[
+            "broker: a job of a workflow keeps its memos through a sleep",
+            "inline: a job of a workflow keeps its memos through a sleep",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "a KV write has the new reason `expired`",
+        &[
+            "test/released-types.cts(63,8)*",
+            "test/released-types.cts(65,8)*",
+            "test/released-types.cts(148,8)*",
+            "test/released-types.cts(150,8)*",
+            "test/released-types.cts(244,8)*",
+            "test/released-types.cts(246,8)*",
+        ],
+    ),
+    (
+        Check::Typescript,
+        "a test broker has new methods for outages",
+        &[
+            "test/released-types.cts(283,8)*",
+            "test/released-types.cts(291,8)*",
+            "test/released-types.cts(302,8)*",
+        ],
+    ),
+    (
+        Check::Rust,
+        "it plays a broker from before 0.9",
+        &[
+            "library_guest::put_leaves_a_schedule_paused_also_on_*",
+            "library_logs::log_travels_with_every_outcome_and_holds_up_none",
+            "library_long_jobs::refused_output_and_an_older_broker_*",
+        ],
+    ),
+    (
+        Check::Rust,
+        "a job may have 10,000 memos",
+        &["library_long_jobs::a_key_is_used_once_unless_its_call_failed"],
+    ),
+    (
+        Check::Rust,
+        "a failed memo's output is taken back",
+        &["library_long_jobs::stored_calls_are_skipped_and_their_output_comes_again"],
     ),
 ];
