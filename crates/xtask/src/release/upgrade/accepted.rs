@@ -171,7 +171,7 @@ pub(super) const ACCEPTED: &[(Check, &str, &[&str])] = &[
     ),
     (
         Check::Typescript,
-        "a follower gets each value once across a sleep",
+        "after a sleep, a follower gets `resume` instead of a second `start`",
         &[
             "broker: a job of a workflow keeps its memos through a sleep",
             "inline: a job of a workflow keeps its memos through a sleep",
