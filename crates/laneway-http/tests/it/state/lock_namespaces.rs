@@ -160,3 +160,38 @@ async fn keys_of_the_previous_level_with_the_name_of_a_permit_stay_reachable() {
     let left = broker.get("/api/v1/resources/kv/list?ns=queen-locks.a").await;
     assert_eq!(column(&left.json()["rows"], "version"), json!([permit["token"]]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_races_with_the_deletion_of_such_a_key_does_not_bring_it_back() {
+    let broker = Broker::start_at(FeatureLevel::FLOOR).await;
+    let on = |lock: usize, operation: Value| {
+        let key = json!({"ns": "queen-locks.a", "key": format!("{lock}#0")});
+        json!([with(&operation, &key)])
+    };
+    let write = |op: &str| json!({"op": op, "value": 1, "delta": 1, "forever": true});
+    // The write begins this many turns of the scheduler after the deletion.
+    let races = ["put", "putIfAbsent", "incr"].map(|op| (0..8).map(move |turns| (op, turns)));
+    let races = Vec::from_iter(races.into_iter().flatten().enumerate());
+    for (lock, _) in &races {
+        broker.call("kv", on(*lock, write("put"))).await;
+    }
+    let broker = broker.restart().await;
+    assert_eq!(broker.node.finalize_upgrade().await, Ok(FeatureLevel::LATEST));
+
+    for (lock, (op, turns)) in races {
+        let racing = async {
+            for _ in 0..turns {
+                tokio::task::yield_now().await;
+            }
+            broker.post("/api/v1/kv", &on(lock, write(op))).await
+        };
+        let (deleted, written) = tokio::join!(broker.call("kv", on(lock, json!({"op": "delete"}))), racing);
+        assert_eq!(deleted[0]["applied"], true);
+        assert!(matches!(written.status, 200 | 429), "{}", written.json());
+        // In either order, whatever has this name now is the lock's permit.
+        let is_stored = broker.call("kv", on(lock, json!({"op": "get"}))).await[0]["found"] == true;
+        let acquire = with(&acquire(json!("a")), &json!({"name": lock.to_string()}));
+        let permit = broker.call("locks", json!([acquire])).await[0].take();
+        assert_eq!(permit["acquired"], !is_stored, "{op} after {turns} turns");
+    }
+}

@@ -1,8 +1,8 @@
 //! Plain KV entries with the name of a permit, such as `job#1` in `queen-locks.a`.
 //!
-//! They are stored only below feature level 10. While one exists, its name means it and not the permit.
+//! They are created only below feature level 10. While one exists, its name means it and not the permit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use laneway_core::state::{Action, Key, Kind, namespace_of};
 use laneway_node::FeatureLevel;
@@ -12,25 +12,27 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::queen::state::{op, run};
 
-/// Replaces the key of each permit whose name means a plain entry.
-pub(super) async fn resolve(gateway: &Gateway, mut keys: Vec<&mut Key>) -> Result<(), ApiError> {
-    keys.retain(|key| key.is_namespaced_permit());
-    if keys.is_empty() {
-        return Ok(());
-    }
+/// Replaces the key of each permit whose name means a plain entry. Returns the versions that it had to read.
+pub(super) async fn resolve(
+    gateway: &Gateway,
+    permits: Vec<&mut Key>,
+) -> Result<BTreeMap<Key, u64>, ApiError> {
     let plain = |key: &Key| Key::new(Kind::Kv, &namespace_of(key.scope()), key.name());
-    let mut meant = BTreeSet::from_iter(keys.iter().map(|key| plain(key)));
+    let mut versions = BTreeMap::new();
     // Below this level there are no such permits.
-    if gateway.node.has_level(FeatureLevel::RELEASE_0_10).await? {
-        let reads = meant.into_iter().map(|key| op(key, Action::Get, Fetch::Nothing));
+    let has_permits = !permits.is_empty() && gateway.node.has_level(FeatureLevel::RELEASE_0_10).await?;
+    if has_permits {
+        let keys = BTreeSet::from_iter(permits.iter().map(|key| plain(key)));
+        let reads = keys.into_iter().map(|key| op(key, Action::Get, Fetch::Nothing));
         let results = Box::pin(run(gateway, reads.collect(), 0)).await?.results;
         let found = results.into_iter().flat_map(|result| result.found);
-        meant = found.map(|found| found.record.key.clone()).collect();
+        versions.extend(found.map(|it| (it.record.key.clone(), it.record.id.version)));
     }
-    for key in keys {
-        if let Some(plain) = meant.get(&plain(key)) {
-            key.clone_from(plain);
+    for key in permits {
+        let plain = plain(key);
+        if !has_permits || versions.contains_key(&plain) {
+            *key = plain;
         }
     }
-    Ok(())
+    Ok(versions)
 }

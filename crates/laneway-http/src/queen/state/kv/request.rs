@@ -51,6 +51,20 @@ pub(super) struct KvOp {
     fetch: Fetch,
 }
 
+impl KvOp {
+    fn read(key: &Key, action: Action, required: bool, fetch: Fetch) -> Self {
+        Self {
+            operation: Operation {
+                key: key.clone(),
+                action,
+                required,
+            },
+            value: None,
+            fetch,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) enum Step {
     /// The index of its operation in the state store.
@@ -134,15 +148,8 @@ impl KvCall {
             if let Step::Many(keys, reads) = step {
                 let start = call.operations.len();
                 let sorted = BTreeMap::from_iter(keys.iter().map(|key| (key.name(), key)));
-                call.operations.extend(sorted.into_values().map(|key| KvOp {
-                    operation: Operation {
-                        key: key.clone(),
-                        action: Action::Get,
-                        required: false,
-                    },
-                    value: None,
-                    fetch: Fetch::IfRoom,
-                }));
+                let get = |key| KvOp::read(key, Action::Get, false, Fetch::IfRoom);
+                call.operations.extend(sorted.into_values().map(get));
                 *reads = start..call.operations.len();
             }
         }
@@ -230,7 +237,8 @@ impl KvCall {
             Step::One(..) | Step::Prefix(_) => &mut [],
         });
         let keys = self.operations.iter_mut().map(|it| &mut it.operation.key);
-        plain_keys::resolve(gateway, keys.chain(listed).collect()).await?;
+        let permits = keys.chain(listed).filter(|key| key.is_namespaced_permit());
+        let versions = plain_keys::resolve(gateway, permits.collect()).await?;
         for KvOp { operation, .. } in &self.operations {
             check_key(caller, &operation.key)?;
         }
@@ -239,7 +247,29 @@ impl KvCall {
                 caller.check_queue(prefix.scope())?;
             }
         }
+        if !versions.is_empty() {
+            self.require_unchanged(&versions);
+        }
         Ok(())
+    }
+
+    /// Checks these versions before the writes that could create such a key. Otherwise a plain entry that
+    /// was deleted since [`plain_keys::resolve`] could come back, and hide the permit of its name.
+    fn require_unchanged(&mut self, versions: &BTreeMap<Key, u64>) {
+        let checks = Vec::from_iter(self.operations.iter().filter_map(|it| {
+            let Operation { key, action, .. } = &it.operation;
+            let expect = *versions.get(key)?;
+            matches!(action, Action::Put { .. } | Action::Incr { .. })
+                .then(|| KvOp::read(key, Action::Check { expect }, true, Fetch::Nothing))
+        }));
+        for (_, step) in &mut self.steps {
+            match step {
+                Step::One(at) => *at += checks.len(),
+                Step::Many(_, reads) => *reads = reads.start + checks.len()..reads.end + checks.len(),
+                Step::Prefix(_) => {}
+            }
+        }
+        self.operations.splice(..0, checks);
     }
 
     /// Whether it changes nothing unless it creates a key.

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use super::request::{KvCall, Prefix, Step};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::names::quoted;
 use crate::queen::state::{page, value_of};
 use crate::stamp;
 
@@ -103,11 +104,16 @@ impl KvCall {
         result: &StateResult,
     ) -> Result<KvPrecondition, ApiError> {
         let is_it = |(_, step): &(&str, Step)| matches!(step, Step::One(other) if *other == at);
+        // The only required operations without a step are those of `require_unchanged`.
+        let failed_index = self.steps.iter().position(is_it).ok_or_else(|| {
+            let key = quoted(self.operations[at].operation.key.name());
+            ApiError::overloaded(format!("key {key} changed during this call; nothing was done"))
+        })?;
         let failed = self.one(at, result)?;
         Ok(KvPrecondition {
             ok: false,
             reason: "kv_precondition".to_owned(),
-            failed_index: self.steps.iter().position(is_it).unwrap_or_default(),
+            failed_index,
             kv_reason: failed.reason.unwrap_or_default(),
             version: failed.version.unwrap_or_default(),
             value: failed.value.unwrap_or_default(),

@@ -37,7 +37,8 @@ pub(crate) async fn wait(gateway: Gateway, request: Request) -> Result<Response,
             version: known.version,
         });
     }
-    plain_keys::resolve(&gateway, keys.iter_mut().map(|known| &mut known.key).collect()).await?;
+    let all = keys.iter_mut().map(|known| &mut known.key);
+    plain_keys::resolve(&gateway, all.filter(|key| key.is_namespaced_permit()).collect()).await?;
     for known in &keys {
         check_key(gateway.principal(), &known.key)?;
     }
