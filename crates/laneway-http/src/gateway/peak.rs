@@ -32,8 +32,8 @@ const CALL_BYTES: u64 = 6_000;
 /// Up to this many runs of one lane count as different lanes, which saves hashing their names.
 const RUNS_MAX: usize = 1_024;
 
-/// Sends, workflows, KV calls and timers are rejected after parsing if they have more content.
-const CONTENT_BYTES_MAX: usize = 16 << 20;
+/// Sends, workflows, KV calls, timers and ephemeral pushes with more content are rejected after parsing.
+pub(crate) const CONTENT_BYTES_MAX: usize = 16 << 20;
 
 /// A body and what is parsed from it. Every route may take this much.
 pub(super) fn parsing(body_bytes: usize, items: usize) -> u64 {

@@ -40,6 +40,15 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
     let partition = name("partition", given.partition.as_deref().unwrap_or("Default"))?;
     let texts = given.messages.iter().map(|it| it.payload.get().as_bytes());
     let payloads = Vec::from_iter(texts.map(|text| received.bytes.slice_ref(text)));
+    // No queue holds more, and no memory is reserved for copying more to the log.
+    let bytes = payloads.iter().map(Bytes::len).sum();
+    if bytes > peak::CONTENT_BYTES_MAX {
+        return Err(ApiError::too_large_for(
+            "the push",
+            bytes,
+            peak::CONTENT_BYTES_MAX,
+        ));
+    }
     let (pushed, messages) = (payloads.len(), Vec::new());
     change(&gateway, &given.queue, Op::Push { partition, messages }, payloads).await?;
     Ok(json::response(StatusCode::CREATED, &EphemeralPushed { pushed }))

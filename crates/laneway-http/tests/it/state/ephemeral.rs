@@ -87,6 +87,19 @@ async fn messages_are_leased_alone_and_dropped_at_the_retry_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_push_that_no_queue_could_hold_is_too_large_under_both_policies() {
+    let broker = Broker::start().await;
+    let message = format!(r#"{{"payload":"{}"}}"#, "x".repeat(8 << 20));
+    let body = format!(r#"{{"queue":"q","messages":[{message},{message}]}}"#);
+    for policy in ["reject", "dropOldest"] {
+        configure(&broker, json!({"policy": policy})).await;
+        let pushed = broker.request("POST", &format!("{BASE}/push"), &body).await;
+        pushed.expect_error(413, "payload_too_large");
+        assert_eq!(listed(&broker).await[0]["depth"], 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn limits_reject_or_drop_and_a_declaration_survives_a_restart() {
     let broker = Broker::start().await;
     configure(&broker, json!({"maxLength": 2})).await;
