@@ -205,6 +205,23 @@ async fn acknowledged_pushes_survive_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_first_thousand_refused_items_are_explained() {
+    let broker = Broker::start_with_limits(|limits| limits.lanes_max = 1).await;
+    broker.push_numbers("q", "a", 0..1).await;
+    let item = |lane: String| json!({"queue": "q", "partition": lane, "payload": 1});
+    for lanes in [1, 1_002] {
+        let refused = (0..1_002).map(|at| item((at % lanes).to_string()));
+        let items = Vec::from_iter(refused.chain([item("a".to_owned())]));
+        let results = broker.push_items(&json!(items)).await;
+        assert!(results[999]["error"].as_str().unwrap().contains("lanes_max"));
+        for field in ["error", "code"] {
+            assert_eq!(results[1_000][field], "limit_reached");
+        }
+        assert_eq!(results[1_002]["status"], "queued");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn partly_stored_push_fails_or_is_201_with_errors_of_the_refused_items() {
     let broker = Broker::start_with_limits(|limits| limits.lanes_max = 1).await;
     broker.push_numbers("q", "a", 0..1).await;

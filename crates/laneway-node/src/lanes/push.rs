@@ -23,7 +23,7 @@ use laneway_storage::{Buffer, codec};
 use tokio::time::Instant;
 
 use super::names::check_request_id;
-use super::whole::error_if_all_failed;
+use super::whole::{Explanations, error_if_all_failed};
 use super::{Lanes, STALE_RETRIES_MAX};
 use crate::api::{
     ErrorClass, ErrorCode, PushItem, PushReply, PushRequest, Pushed, QUEUE_MODE_GROUP, RequestError,
@@ -203,7 +203,7 @@ impl Lanes {
 
     /// Makes the first attempts together, and then retries each part that needs it.
     async fn push_each(&self, pushes: &[PartPush<'_>]) -> Vec<Result<LanePushed, RequestError>> {
-        let mut outcomes = Vec::with_capacity(pushes.len());
+        let (mut outcomes, mut explanations) = (Vec::with_capacity(pushes.len()), Explanations::default());
         for pushes in pushes.chunks(PARTS_IN_FLIGHT_MAX) {
             let started = (WallTime(self.replicas.clock.wall_us()), Instant::now());
             let mut asks = Vec::with_capacity(pushes.len());
@@ -225,7 +225,7 @@ impl Lanes {
                 }
             }
             for (at, outcome) in join_all(retries).await {
-                outcomes[at] = Some(outcome.map_err(with_retry_advice));
+                outcomes[at] = Some(outcome.map_err(|error| explanations.copy(&with_retry_advice(error))));
             }
         }
         outcomes.into_iter().flatten().collect()
@@ -337,11 +337,11 @@ impl Lanes {
             return Err(error.clone());
         }
         let mut replies: Vec<Option<PushReply>> = vec![None; count];
-        let mut duplicates = 0;
+        let (mut duplicates, mut explanations) = (0, Explanations::default());
         for (part, outcome) in parts.iter().zip(outcomes) {
             for (at, index) in part.indexes.iter().enumerate() {
                 replies[*index] = Some(match &outcome {
-                    Err(error) => PushReply::Refused(error.clone()),
+                    Err(error) => PushReply::Refused(explanations.copy(error)),
                     Ok(pushed) => {
                         let item = pushed.items[at];
                         let message_id = MessageId::new(item.wall, pushed.lane, item.offset);

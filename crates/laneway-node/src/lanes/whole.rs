@@ -1,8 +1,32 @@
-//! Chooses the error for a request whose parts succeed or fail independently.
+//! Chooses the errors for a request whose parts succeed or fail independently.
 
 use std::cmp::Reverse;
 
 use crate::api::{ErrorClass, RequestError};
+
+/// The errors of one request that keep their message. A message can be many times as large as the item that
+/// it rejects, and the request's memory is reserved by its items.
+const EXPLAINED_MAX: usize = 1_000;
+
+/// Counts the errors of a request.
+#[derive(Default)]
+pub(super) struct Explanations(usize);
+
+impl Explanations {
+    /// Beyond [`EXPLAINED_MAX`], the copy has its code as its message.
+    pub(super) fn copy(&mut self, error: &RequestError) -> RequestError {
+        self.0 += 1;
+        let message = if self.0 <= EXPLAINED_MAX {
+            &error.message
+        } else {
+            error.code
+        };
+        RequestError {
+            message: message.to_owned(),
+            ..*error
+        }
+    }
+}
 
 /// The error for the whole request, if every part failed. An error whose part may have been applied takes
 /// precedence, and otherwise the first one does.
