@@ -23,11 +23,19 @@ const STORED_KINDS: [&str; 3] = ["catalog", "partitions", "topics"];
 fn every_route_and_action_declares_what_it_charges() {
     let (table, document) = (Table::read(), laneway_client::wire::openapi("test"));
     let mut names = BTreeSet::new();
+    // Only the release check sends these requests, so a missing one would be found late.
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../chaos-tests/flood/largest.txt");
+    let largest = std::fs::read_to_string(path).unwrap();
     for operation in laneway_client::wire::operations() {
         let name = format!("{} {}", operation.method.to_uppercase(), operation.path);
         if !document["paths"][operation.path][operation.method]["requestBody"].is_null() {
             let charges_it = table.charging("requests").any(|route| route.name == name);
             assert!(charges_it, "{name} has a body, so it must declare `requests`");
+            let is_sample = |route: &Declaration| route.name == name && !route.body.is_empty();
+            assert!(
+                table.declarations.iter().any(is_sample) || largest.contains(&format!("\n{name} |")),
+                "add {name} to chaos-tests/flood/largest.txt"
+            );
         }
         names.insert(name);
     }
