@@ -218,7 +218,8 @@ impl Lanes {
                 match stored(push.part, reply) {
                     Break(pushed) => outcomes.push(Some(Ok(pushed))),
                     Continue(reply) => {
-                        let (at, retry) = (outcomes.len(), self.retry_part(push, started, reply));
+                        // Unboxed, the block below and `join_all` would each double its kilobytes.
+                        let (at, retry) = (outcomes.len(), Box::pin(self.retry_part(push, started, reply)));
                         retries.push(async move { (at, retry.await) });
                         outcomes.push(None);
                     }
