@@ -100,7 +100,12 @@ impl Model {
             groups,
         });
         self.lanes.sort_by_key(|lane| lane.id);
-        Ok(self.lane_at(id).expect("just made"))
+        let lane_at = self.lane_at(id).expect("just made");
+        // The lane may stay empty, and then nothing else looks at its groups.
+        for group_at in 0..self.lanes[lane_at].groups.len() {
+            self.adopt_filter(lane_at, group_at);
+        }
+        Ok(lane_at)
     }
 
     /// Appends `count` messages to a lane of a live queue; returns the first one's offset.

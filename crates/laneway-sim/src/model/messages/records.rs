@@ -323,11 +323,9 @@ impl MessageModel {
                     }
                 }
                 RecordKind::Workflow => {
-                    if self
-                        .workflow(workflow)
-                        .and_then(|it| it.ended)
-                        .is_some_and(is_old)
-                    {
+                    // One that has just expired counts as deleted, because its members are not released yet.
+                    let ended = self.workflows.get(&workflow).and_then(|it| it.ended);
+                    if ended.is_some_and(is_old) {
                         self.release_members(workflow, KEEP_SECONDS_DEFAULT);
                         self.workflows.remove(&workflow);
                         self.records
