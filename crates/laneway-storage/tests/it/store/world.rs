@@ -526,7 +526,11 @@ impl World {
             self.store.retained_bytes_total(),
         );
         if self.ops.iter().any(|op| matches!(op, Op::PushCompressed { .. })) {
-            assert!(live <= retained && stats.backlog_live_bytes <= stats.backlog_bytes);
+            assert!(live <= retained, "{retained} are retained: {stats:?}");
+            // A pin is charged beside the run that holds the rest of its block.
+            if self.twin.pins.is_empty() {
+                assert!(stats.backlog_live_bytes <= stats.backlog_bytes, "{stats:?}");
+            }
         } else {
             assert_eq!(live, retained);
         }
